@@ -2,6 +2,7 @@
 # A cluster made by an earlier release: a failed upgrade rolls back; a good one, and growing to three control nodes,
 # restart no container. The upgraded cluster passes the isolation tests and benchmarks, for which OpenSearch is installed as in
 # tests/bench/tenants.sh. Then certificates that last minutes are renewed under load, and backups are pruned.
+# Last, a new cluster and restores of the old and the upgraded one must have the upgraded cluster's objects.
 #   upgrade.sh OLD_BIN_DIR [BIN_DIR]      new programs, bench and false-worker from BIN_DIR (default target/release)
 old=${1:?usage: upgrade.sh OLD_BIN_DIR [BIN_DIR]}
 bin=${2:-}
@@ -44,6 +45,7 @@ make_old_cluster() {
     all_containers > "$work/containers"
     openssl x509 -in "$kubelet_client" -noout -pubkey > "$work/old-kubelet-client.pub"
     is_from_first_release || until_true 180 "the old cluster is healthy" machine u1 /usr/local/bin/old/kubeadm status
+    is_from_first_release || quietly machine u1 /usr/local/bin/old/kubeadm backup /root/old.tar
 }
 
 all_containers() { containers u1 && containers worker; }
@@ -133,6 +135,35 @@ upgraded_cluster_works() {
     no_container_restarted
     # exec goes through the new kubelet client certificate.
     new_pod_works
+    our_objects > "$work/objects"
+    quietly machine u1 kubeadm backup /root/upgraded.tar
+}
+
+# Without what differs between any two clusters.
+our_objects() {
+    k get -A -o json "$(printf %s, {cluster,}role{s,bindings} validatingadmissionpolic{ies,ybindings} \
+        {storage,ingress}classes apiservices validatingwebhookconfigurations services)namespaces" | jq -S '[.items[]
+        | select(.metadata | .labels["keelson.io/addon"] or (.name | test("^(keelson|kubeadm|kube-dns)")))
+        | .metadata |= {name, namespace, labels} | (.rules, .subjects | arrays) |= sort
+        | walk(if type == "object" then del(.status, .caBundle, .clusterIP, .clusterIPs, .nodePort) else . end)]'
+}
+has_upgraded_objects() { our_objects | diff "$work/objects" -; }
+
+objects_are_the_same_on_every_path() {
+    local name
+    ! is_from_first_release || return 0
+    cp "$work"/u1/root/{old.tar,upgraded.tar,init.yaml} "$programs/"
+    for name in u1 u2 u3 worker late; do machine_off $name; done
+    new_machine_with_package fresh 6
+    form_cluster fresh --config $shared/init.yaml --addons default,dashboard
+    until_true 120 "a new cluster has the upgraded one's objects" has_upgraded_objects
+    for name in old upgraded; do
+        quietly machine fresh kubeadm reset --force
+        quietly machine fresh kubeadm restore $shared/$name.tar
+        use_admin_of fresh
+        quietly k delete node u1 worker
+        until_true 120 "so has a restore of the $name cluster" has_upgraded_objects
+    done
 }
 
 cluster_grows() {
@@ -188,4 +219,4 @@ certificates_renew_under_load() {
 
 run_steps make_old_cluster failed_upgrade_rolls_back nodes_are_upgraded upgraded_cluster_works \
     rights_match_the_manual false_worker_harms_nobody full_ports_answer tenant_gets_only_its_share \
-    cluster_grows certificates_renew_under_load
+    cluster_grows certificates_renew_under_load objects_are_the_same_on_every_path

@@ -8,6 +8,7 @@ use crate::io::output::warn;
 use crate::model::cluster::Cluster;
 use crate::model::local_settings::{self, LocalSettings};
 use crate::model::settings::Settings;
+use crate::operations::addons::objects;
 use crate::operations::api;
 use crate::operations::machine::Machine;
 use crate::operations::rollout::turn;
@@ -200,7 +201,12 @@ impl Procedure<Machine> for Init<'_> {
     }
 
     async fn apply(&mut self, _: &Machine, step: &Step) -> anyhow::Result<()> {
-        step.apply(self.run, self.phases).await
+        step.apply(self.run, self.phases).await?;
+        if matches!(step, Step::Phase(name) if name == "addon/optional") {
+            let settings = &self.run.settings;
+            objects::update(&api::admin(settings).await?, settings).await?;
+        }
+        Ok(())
     }
 
     fn present(&self, _: &Machine, _: &Plan<Step>, dry_run: bool) -> anyhow::Result<()> {

@@ -170,6 +170,7 @@ impl<H: RestoreHost> Procedure<H> for Restore<'_> {
             }
             Step::ForgetOtherControlNodes => forget_other_control_nodes(host, run).await,
             Step::Finish => {
+                update_objects(host, run).await;
                 reinstate_registries(host, run, manifest).await;
                 finish(host, run, manifest)
             }
@@ -192,6 +193,15 @@ async fn forget_other_control_nodes(host: &impl RestoreHost, run: &Run) -> anyho
         );
     }
     Ok(())
+}
+
+/// A failure does not stop the restore: a webhook of the backup may refuse writes until the workers have returned.
+async fn update_objects(host: &impl RestoreHost, run: &Run) {
+    if let Err(error) = host.update_objects(&run.settings).await {
+        host.warn(format!(
+            "cannot update the add-ons' objects: {error:#}; run 'kubeadm upgrade apply' once the cluster is healthy"
+        ));
+    }
 }
 
 /// A failure does not stop the restore. Nodes report a setting that they refuse.

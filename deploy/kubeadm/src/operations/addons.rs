@@ -2,6 +2,7 @@
 
 pub mod credentials;
 pub mod manifest;
+pub(crate) mod objects;
 pub(crate) mod placement;
 pub mod selection;
 pub mod switch;

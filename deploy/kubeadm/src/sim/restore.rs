@@ -110,6 +110,10 @@ impl RestoreHost for SimHost<'_> {
         self.write_to_api(|data| _ = data.control_nodes.remove(name))
     }
 
+    async fn update_objects(&self, _: &Settings) -> Result<()> {
+        Ok(())
+    }
+
     async fn reinstate_registries(&self, _: &Settings, _: impl Fn(&str) -> bool) -> Result<()> {
         self.change(|_| Ok(()))
     }

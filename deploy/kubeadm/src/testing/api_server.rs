@@ -7,6 +7,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
+use kube::client::Body;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -35,12 +36,23 @@ impl ApiServer {
     pub(crate) async fn serve(self, listener: TcpListener, acceptor: TlsAcceptor) {
         while let Ok((stream, _)) = listener.accept().await {
             let (server, handshake) = (self.clone(), acceptor.accept(stream));
-            let service = hyper::service::service_fn(move |request| server.clone().respond(request));
+            let service =
+                hyper::service::service_fn(move |request: Request<Incoming>| server.clone().respond(request));
             tokio::spawn(async move {
                 let stream = TokioIo::new(handshake.await?);
                 anyhow::Ok(http1::Builder::new().serve_connection(stream, service).await?)
             });
         }
+    }
+
+    /// A client that needs no network.
+    pub(crate) fn client(&self) -> kube::Client {
+        let server = self.clone();
+        let service = tower::service_fn(move |request: Request<Body>| {
+            let response = server.clone().respond(request);
+            async move { anyhow::Ok(response.await?.map(|text| Body::from(text.into_bytes()))) }
+        });
+        kube::Client::new(service, "default")
     }
 
     pub(crate) fn objects(&self) -> Objects {
@@ -59,7 +71,11 @@ impl ApiServer {
         });
     }
 
-    async fn respond(self, request: Request<Incoming>) -> anyhow::Result<Response<String>> {
+    async fn respond<B>(self, request: Request<B>) -> anyhow::Result<Response<String>>
+    where
+        B: hyper::body::Body,
+        B::Error: std::error::Error + Send + Sync + 'static,
+    {
         let (head, body) = request.into_parts();
         let body = serde_json::from_slice(&body.collect().await?.to_bytes()).unwrap_or_default();
         let query = url::form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes());

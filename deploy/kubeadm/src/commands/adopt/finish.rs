@@ -18,7 +18,7 @@ use crate::model::addons;
 use crate::model::adoption::{Adoption, LABEL, Stage, Step};
 use crate::model::settings::Settings;
 use crate::model::store;
-use crate::operations::addons::selection;
+use crate::operations::addons::{objects, selection};
 use crate::operations::fitness::Baseline;
 use crate::operations::live_cluster::Search;
 use crate::operations::rollout::{Rollout, adoption as orders};
@@ -199,9 +199,7 @@ pub(super) async fn upload_settings(settings: &Settings) -> anyhow::Result<()> {
     let phases = phase::select(init::PHASES, &["upload-config".to_owned()], &[])?;
     call_api(settings, async |client| {
         selection::record(client, &[], true).await?;
-        for addon in addons::enabled(&settings.cluster) {
-            addon.install(client, settings, false).await?;
-        }
+        objects::update(client, settings).await?;
         Run::new(settings.clone(), phase::Options::default())
             .execute(&phases)
             .await

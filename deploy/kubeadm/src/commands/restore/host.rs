@@ -7,6 +7,7 @@ use anyhow::Result;
 use crate::engine::Host;
 use crate::model::cluster::ControlNodes;
 use crate::model::settings::Settings;
+use crate::operations::addons::objects;
 use crate::operations::backup::Manifest;
 use crate::operations::backup::node_files::NodeFiles;
 use crate::operations::live_cluster::Search;
@@ -31,6 +32,8 @@ pub(crate) trait RestoreHost: Host {
     async fn connect(&self, settings: &Settings) -> Result<Self::Client>;
     async fn list_control_nodes(&self, client: &Self::Client) -> Result<ControlNodes>;
     async fn forget_control_node(&self, client: &Self::Client, name: &str) -> Result<()>;
+    /// Gives the add-ons' objects, which an earlier release may have written, this release's form.
+    async fn update_objects(&self, settings: &Settings) -> Result<()>;
     /// Signs the stored registry setting anew, if the backup vouches for its digest.
     async fn reinstate_registries(
         &self,
@@ -75,6 +78,10 @@ impl RestoreHost for Machine {
 
     async fn forget_control_node(&self, client: &Self::Client, name: &str) -> Result<()> {
         cluster::unregister(client, name).await
+    }
+
+    async fn update_objects(&self, settings: &Settings) -> Result<()> {
+        objects::update(&api::admin(settings).await?, settings).await
     }
 
     async fn reinstate_registries(

@@ -14,14 +14,13 @@ use crate::engine::Host;
 use crate::host::store_client::Store;
 use crate::host::{certs, plugin_link, release, services};
 use crate::io::{files, process};
-use crate::model::addons;
 use crate::model::addons::optional::{INGRESS, INGRESS_CONTROLLER, INGRESS_PROXY};
 use crate::model::cluster::Cluster;
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
-use crate::operations::addons::{credentials, manifest};
+use crate::operations::addons::{credentials, objects};
 use crate::operations::machine::Machine;
-use crate::operations::{api, backup, cluster, encryption, identity, legacy};
+use crate::operations::{api, backup, cluster, encryption, identity};
 use crate::phase::{self, Run};
 use crate::render::units::Unit;
 
@@ -162,16 +161,7 @@ impl UpgradeHost for Machine {
             credentials::shorten(&client, new).await;
         }
         if target.scope == Scope::Cluster {
-            for addon in crate::operations::addons::selection::fetch(&client)
-                .await?
-                .unwrap_or_default()
-            {
-                manifest::update(&client, new, &addon).await?;
-            }
-            let shared = legacy::rights_are_shared(&client).await?;
-            for addon in addons::enabled(&new.cluster) {
-                addon.install(&client, new, shared).await?;
-            }
+            objects::update(&client, new).await?;
         }
         Ok(())
     }
