@@ -23,6 +23,7 @@ pub(crate) mod machine;
 pub(crate) mod manifests;
 pub(crate) mod node_addresses;
 pub(crate) mod owned;
+pub(crate) mod pause_image;
 pub(crate) mod policies;
 pub(crate) mod registries;
 pub(crate) mod repairs;

@@ -32,6 +32,14 @@ create_cluster() {
     healthy one
 }
 
+pause_image_returns() {
+    local names
+    mapfile -t names < <(ctr_on one list -q | grep pause)
+    quietly ctr_on one remove "${names[@]}"
+    until_true 90 "the agent imports the pause image again" shows 'Imported the pause image' k get events -A
+    has_image one pause
+}
+
 damaged_archives_are_refused() {
     local compress
     for compress in cat gzip zstd; do
@@ -204,6 +212,7 @@ setting_is_removed() {
     equals /usr/bin/containerd machine one sh -c 'tr -d "\0" < "/proc/$(pidof containerd)/cmdline"'
 }
 
-run_steps create_cluster damaged_archives_are_refused start_mirror mistakes_change_nothing later_node_pulls_through_the_mirror \
+run_steps create_cluster pause_image_returns \
+    damaged_archives_are_refused start_mirror mistakes_change_nothing later_node_pulls_through_the_mirror \
     logins_stay_private proxy_and_wrong_password_reach_the_runtime administrators_configuration_still_counts \
     setting_that_stops_the_runtime_is_undone archives_reach_other_nodes archive_directory_is_imported_at_boot setting_is_removed

@@ -26,6 +26,7 @@ mod packages;
 mod registries;
 mod report;
 mod runner;
+mod sandboxes;
 mod signer;
 mod state;
 mod table;

@@ -1,20 +1,17 @@
 //! The container runtime's side of a node: CRI and CNI checks, and the pause image.
 
 use std::path::Path;
-use std::process::Command;
 
 use serde_json::Value;
 
 use super::preflight::Failure;
 use crate::host::system::Distribution;
 use crate::host::{cri, plugin_link};
+use crate::io::files;
 use crate::io::output::{say, warn};
-use crate::io::{files, process};
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
-use crate::operations::fitness::PAUSE_IMAGE;
-
-const PAUSE_ARCHIVE: &str = "/usr/lib/keelson/pause.tar";
+use crate::operations::pause_image::{self, PauseImage};
 
 /// The endpoint of the first known runtime that has a socket.
 pub fn detect_socket(layout: &Layout) -> String {
@@ -139,52 +136,17 @@ fn missing_plugins(cni: &Value) -> Option<String> {
 
 /// If containerd lacks its sandbox image, imports the packaged one under that name, so that no registry is needed.
 pub async fn import_pause_image(settings: &Settings) -> anyhow::Result<()> {
-    let socket = settings.node.cri_socket.trim_start_matches("unix://");
-    if settings.layout.is_local() || !socket.contains("containerd") || !Path::new(PAUSE_ARCHIVE).exists() {
-        return Ok(());
+    if let Some(PauseImage {
+        name,
+        was_imported: true,
+    }) = pause_image::ensure(settings).await?
+    {
+        say(
+            "kubelet-start",
+            format!("Imported Keelson's pause image as {name}"),
+        );
     }
-    let config = cri::configuration(socket).await?;
-    let reported = config["sandboxImage"].as_str().map(str::to_owned);
-    let dumped =
-        || pinned_sandbox(&process::output(Command::new("containerd").args(["config", "dump"])).ok()?);
-    let name = reported.or_else(dumped).unwrap_or_else(|| PAUSE_IMAGE.to_owned());
-    let images = |arguments: &[&str]| {
-        process::output(
-            Command::new("ctr")
-                .args(["-a", socket, "-n", "k8s.io", "images"])
-                .args(arguments),
-        )
-    };
-    // containerd does not sync the files that it unpacks, so an import that a power cut followed is repeated.
-    let unsynced = settings.layout.kubelet().join("keelson-importing-pause");
-    if unsynced.exists() {
-        images(&["remove", "--sync", &name, PAUSE_IMAGE])?;
-    }
-    if name.contains('@') || images(&["list", "-q"])?.lines().any(|image| image == name) {
-        return Ok(());
-    }
-    say(
-        "kubelet-start",
-        format!("Importing Keelson's pause image as {name}"),
-    );
-    files::write_public(&unsynced, "")?;
-    images(&["import", PAUSE_ARCHIVE])?;
-    if name != PAUSE_IMAGE {
-        images(&["tag", PAUSE_IMAGE, &name])?;
-    }
-    let root = config["containerdRootDir"]
-        .as_str()
-        .unwrap_or("/var/lib/containerd");
-    nix::unistd::syncfs(std::fs::File::open(root)?)?;
-    files::remove_file(&unsynced)
-}
-
-/// containerd 2 names the image only in its configuration.
-fn pinned_sandbox(dump: &str) -> Option<String> {
-    let quoted = dump
-        .lines()
-        .find_map(|line| line.trim().strip_prefix("sandbox = "))?;
-    Some(quoted.trim_matches(['"', '\'']).to_owned())
+    Ok(())
 }
 
 #[cfg(test)]

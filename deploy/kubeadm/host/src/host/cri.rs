@@ -199,7 +199,8 @@ pub async fn images(socket: &str) -> anyhow::Result<Vec<pb::Image>> {
     Ok(listed.context("list the runtime's images")?.into_inner().images)
 }
 
-pub(crate) async fn has_image(socket: &str, name: &str) -> anyhow::Result<bool> {
+#[doc(hidden)]
+pub async fn has_image(socket: &str, name: &str) -> anyhow::Result<bool> {
     let request = pb::ImageStatusRequest {
         image: Some(pb::ImageSpec {
             image: name.to_owned(),

@@ -42,6 +42,23 @@ pub fn create(layout: &Layout) {
     }
 }
 
+/// Creates the link again if nothing is in its place. Returns whether it did.
+#[doc(hidden)]
+pub fn restore(layout: &Layout) -> io::Result<bool> {
+    if layout.is_local() {
+        return Ok(false);
+    }
+    link_if_missing(USUAL.as_ref(), packaged())
+}
+
+/// An empty directory stays, because someone may be about to fill it.
+fn link_if_missing(usual: &Path, packaged: &Path) -> io::Result<bool> {
+    if usual.is_symlink() || usual.exists() {
+        return Ok(false);
+    }
+    link(usual, packaged).map(|()| usual.is_symlink())
+}
+
 /// Removes the link that [`create`] made. The plugins stay.
 pub fn remove(layout: &Layout) -> io::Result<()> {
     if layout.is_local() {
@@ -100,6 +117,17 @@ mod tests {
         fs::write(usual.join("flannel"), "").unwrap();
         unlink(&usual, &packaged).unwrap();
         assert!(packaged.join("flannel").exists() && !root.path().join("cni").exists());
+    }
+
+    #[test]
+    fn restores_only_a_link_whose_place_is_free() {
+        let root = tempfile::tempdir().unwrap();
+        let [usual, empty, packaged] = ["cni/bin", "empty", "lib"].map(|name| root.path().join(name));
+        for dir in [&empty, &packaged] {
+            fs::create_dir(dir).unwrap();
+        }
+        let restored = [&usual, &usual, &empty].map(|path| link_if_missing(path, &packaged).unwrap());
+        assert_eq!(restored, [true, false, false]);
     }
 
     #[test]

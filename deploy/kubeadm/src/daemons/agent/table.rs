@@ -6,7 +6,7 @@ use super::duty::{Duty, Patience, Run};
 use super::{
     access, addon_units, backups, certificates, checks, control_nodes, departures, dns, endpoint, firewall,
     images, keys, lost_endpoints, manifests, migrations, network_switch, orders, owned, packages, registries,
-    report, signer, virtual_ip,
+    report, sandboxes, signer, virtual_ip,
 };
 use crate::host;
 use crate::model::service_manager::ServiceManager;
@@ -97,6 +97,13 @@ fn of_the_runtime(settings: &Settings) -> Vec<Duty> {
         Duty::new("image offers", images::follow_offers)
             .held_by(holds::IMAGES)
             .retried_after(seconds(5)),
+        Duty::new("pause image", sandboxes::keep_pause_image)
+            .held_between_passes_by(holds::IMAGES)
+            .retried_after(seconds(10)),
+        Duty::new("plugin link", sandboxes::keep_plugin_link)
+            .only_if(!adoption::is_unfinished(&settings.layout))
+            .held_by(holds::FILE_ACCESS)
+            .retried_after(RETRY_DELAY_MAX),
         Duty::new("DNS image", dns::provide_image)
             .only_if(dns_pods::apply_to(&settings.cluster))
             .held_by(holds::IMAGES)
