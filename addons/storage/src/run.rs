@@ -1,13 +1,15 @@
 //! Starts the agent and, with `--controller`, the controller.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
+use k8s_openapi::api::core::v1::PersistentVolume;
 use keelson_base::Shutdown;
 use keelson_base::health::{self, Checks};
 use keelson_base::metrics::Registry;
-use keelson_client::{Informers, Recorder};
+use keelson_client::{Informer, Informers, Recorder};
 use keelson_controller::{Executor, Metrics, Queue};
 use kube::Api;
 use tokio::net::TcpListener;
@@ -15,7 +17,7 @@ use tokio::net::TcpListener;
 use crate::agent::Agent;
 use crate::controller::Provisioner;
 use crate::flags::{Flags, PROGRAM};
-use crate::usage::Meter;
+use crate::usage::{self, Meter};
 
 /// Claims, volumes or directories that are processed at once.
 const WORKERS: usize = 4;
@@ -69,10 +71,7 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
         let listener = TcpListener::bind(address)
             .await
             .with_context(|| format!("cannot listen on {address}"))?;
-        let checks = Checks::default().ready("synced", move || match informers.unsynced().as_slice() {
-            [] => Ok(()),
-            kinds => Err(format!("not synced: {}", kinds.join(", "))),
-        });
+        let checks = checks(informers, flags.node_name.clone(), flags.data_dir.clone());
         tokio::spawn(health::serve(listener, checks, registry, shutdown.clone()));
     }
     keelson_base::notify::ready();
@@ -84,4 +83,16 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
     };
     Arc::new(agent).run(volumes, WORKERS, metrics, shutdown).await;
     Ok(())
+}
+
+fn checks(informers: Informers, node: String, data_dir: PathBuf) -> Checks {
+    let volumes: Informer<PersistentVolume> = informers.get();
+    Checks::default()
+        .ready("synced", move || match informers.unsynced().as_slice() {
+            [] => Ok(()),
+            kinds => Err(format!("not synced: {}", kinds.join(", "))),
+        })
+        .ready("directories", move || {
+            usage::require_directories(&volumes.list(), &node, &data_dir)
+        })
 }

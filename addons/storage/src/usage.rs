@@ -1,10 +1,11 @@
-//! Measures this node's volumes and reports those that have outgrown their claims.
+//! Measures this node's volumes and reports those that are missing or have outgrown their claims.
 //!
 //! This also covers volumes with a quota, because a pod can move its own files to another project.
 
 use std::collections::HashMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -30,7 +31,7 @@ pub struct Meter {
     node: String,
     data_dir: PathBuf,
     oversized: Gauge,
-    /// When each volume that is too large or cannot be measured was last reported.
+    /// When each volume that is missing, too large or cannot be measured was last reported.
     reported: HashMap<String, Instant>,
 }
 
@@ -63,9 +64,14 @@ impl Meter {
 
     /// Returns whether the volume is known to be too large.
     async fn check(&mut self, volume: &PersistentVolume) -> bool {
-        let is_own = volume::node(volume) == Some(&self.node) && volume::phase(volume) == "Bound";
-        let path = volume::path(volume).map(Path::new);
-        let path = path.filter(|path| is_own && directory::is_of(&self.data_dir, &volume.name_any(), path));
+        if is_missing(volume, &self.node, &self.data_dir) {
+            self.report(
+                volume,
+                "VolumeMissing",
+                "has lost its directory; is its disk mounted?",
+            );
+        }
+        let path = bound_directory(volume, &self.node, &self.data_dir);
         let Some((path, capacity)) = path
             .filter(|path| path.exists())
             .zip(volume::capacity_bytes(volume))
@@ -109,6 +115,37 @@ impl Meter {
     }
 }
 
+/// The directory of a bound volume on this node.
+fn bound_directory<'a>(volume: &'a PersistentVolume, node: &str, data_dir: &Path) -> Option<&'a Path> {
+    let is_own = volume::node(volume) == Some(node) && volume::phase(volume) == "Bound";
+    let path = volume::path(volume).map(Path::new);
+    path.filter(|path| is_own && directory::is_of(data_dir, &volume.name_any(), path))
+}
+
+fn is_missing(volume: &PersistentVolume, node: &str, data_dir: &Path) -> bool {
+    volume.annotations().contains_key(volume::CREATED)
+        && bound_directory(volume, node, data_dir).is_some_and(|path| !path.is_dir())
+}
+
+/// The readiness check. Anyone may read its reason, so that names no claim.
+pub(crate) fn require_directories(
+    volumes: &[Arc<PersistentVolume>],
+    node: &str,
+    data_dir: &Path,
+) -> Result<(), String> {
+    match volumes
+        .iter()
+        .filter(|volume| is_missing(volume, node, data_dir))
+        .count()
+    {
+        0 => Ok(()),
+        count => Err(format!(
+            "{} lacks {count} of this node's volumes: mount its disk, or delete the claims with the event VolumeMissing",
+            data_dir.display()
+        )),
+    }
+}
+
 /// The bytes on disk.
 async fn measure(path: &Path) -> io::Result<u64> {
     let (path, deadline) = (path.to_owned(), Instant::now() + MEASUREMENT_TIMEOUT);
@@ -118,4 +155,37 @@ async fn measure(path: &Path) -> io::Result<u64> {
         Ok(usage.bytes())
     });
     measured.await?
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_bound_volume_of_this_node_whose_directory_has_gone_is_missing() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("pvc-1_shop_data");
+        let passes = |node: &str, phase: &str, mark: &str| {
+            let annotations =
+                json!({(volume::PROVISIONED_BY): volume::PROVISIONER, (volume::NODE): node, mark: "true"});
+            let found = json!({
+                "metadata": {"name": "pvc-1", "annotations": annotations},
+                "spec": {"local": {"path": path}}, "status": {"phase": phase},
+            });
+            require_directories(
+                &[Arc::new(serde_json::from_value(found).unwrap())],
+                "one",
+                dir.path(),
+            )
+            .is_ok()
+        };
+        assert!(!passes("one", "Bound", volume::CREATED));
+        assert!(passes("two", "Bound", volume::CREATED));
+        assert!(passes("one", "Released", volume::CREATED));
+        assert!(passes("one", "Bound", "other"));
+        std::fs::create_dir(&path).unwrap();
+        assert!(passes("one", "Bound", volume::CREATED));
+    }
 }
