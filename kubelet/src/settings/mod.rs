@@ -283,7 +283,8 @@ fn cluster_dns(file: &KubeletConfiguration) -> Result<ClusterDns, Error> {
     Ok(ClusterDns {
         servers,
         domain: file.cluster_domain.clone().unwrap_or_default(),
-        host: resolver::read(file.resolv_conf.as_deref()).map_err(|error| invalid("resolvConf", error))?,
+        host: resolver::read_at_start(file.resolv_conf.as_deref())
+            .map_err(|error| invalid("resolvConf", error))?,
     })
 }
 

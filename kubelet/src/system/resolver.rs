@@ -15,8 +15,35 @@ pub fn read(configured: Option<&str>) -> io::Result<DnsConfig> {
     choose(configured, |path| std::fs::read_to_string(path))
 }
 
+/// As [`read`], but does not need the system's file. At boot that may be a link whose target appears later, and each
+/// new pod reads it again.
+pub(crate) fn read_at_start(configured: Option<&str>) -> io::Result<DnsConfig> {
+    allow_missing_system_file(configured, read(configured))
+}
+
+fn allow_missing_system_file(
+    configured: Option<&str>,
+    outcome: io::Result<DnsConfig>,
+) -> io::Result<DnsConfig> {
+    match outcome {
+        Err(error)
+            if error.kind() == io::ErrorKind::NotFound && configured.is_none_or(|path| path == SYSTEM) =>
+        {
+            tracing::warn!(%error, "new pods get none of the node's resolvers until the file exists");
+            Ok(DnsConfig::default())
+        }
+        outcome => outcome,
+    }
+}
+
 fn choose(configured: Option<&str>, read: impl Fn(&str) -> io::Result<String>) -> io::Result<DnsConfig> {
-    let parse = |path| read(path).map(|text| parse_resolv_conf(&text));
+    let parse = |path: &str| match read(path) {
+        Ok(text) => Ok(parse_resolv_conf(&text)),
+        Err(error) => Err(io::Error::new(
+            error.kind(),
+            format!("cannot read {path}: {error}"),
+        )),
+    };
     match configured {
         Some("") => Ok(DnsConfig::default()),
         Some(path) => parse(path),
@@ -80,6 +107,19 @@ mod tests {
             };
             assert_eq!(choose(configured, read).unwrap().servers, [expected]);
         }
+    }
+
+    #[test]
+    fn start_needs_only_a_file_that_the_operator_chose_and_names_it() {
+        let start = |configured: Option<&str>| {
+            let outcome = choose(configured, |_| Err(io::ErrorKind::NotFound.into()));
+            allow_missing_system_file(configured, outcome)
+        };
+        for configured in [None, Some(SYSTEM)] {
+            assert_eq!(start(configured).unwrap(), DnsConfig::default());
+        }
+        let error = start(Some("/etc/pods.conf")).unwrap_err();
+        assert!(error.to_string().contains("/etc/pods.conf"), "{error}");
     }
 
     #[test]
