@@ -140,7 +140,8 @@ pub(crate) fn require_directories(
     {
         0 => Ok(()),
         count => Err(format!(
-            "{} lacks {count} of this node's volumes: mount its disk, or delete the claims with the event VolumeMissing",
+            "{} lacks {count} of this node's volumes: mount its disk, or delete the claims with the event \
+             VolumeMissing",
             data_dir.display()
         )),
     }
