@@ -7,6 +7,7 @@ pub mod objects;
 pub mod openings;
 pub mod rbac;
 pub mod registries;
+pub mod risks;
 pub mod units;
 mod wildcard;
 pub mod withdrawals;
