@@ -78,6 +78,11 @@ pub fn taken(
     taken
 }
 
+/// Reserves the addresses of a comma-separated list under a key that no Service has.
+pub(super) fn held_elsewhere(list: &str) -> BTreeMap<Key, Vec<IpAddr>> {
+    BTreeMap::from([(Key::new("", ""), pools::addresses(list).unwrap_or_default())])
+}
+
 /// Whether `ip` is reserved for other namespaces than that of `service`.
 pub fn is_reserved(service: &Service, pools: &Pools, ip: IpAddr) -> bool {
     let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
@@ -234,6 +239,20 @@ mod tests {
         check(&service("a", "10.0.0.9", json!({})), "10.0.1.0/24", "[10.0.1.1]");
         check(&service("a", "10.0.0.1", json!({})), "10.0.0.0/24", "[10.0.0.1]");
         check(&service("z", "10.0.0.1", json!({})), "10.0.0.0/24", "[10.0.0.4]");
+    }
+
+    #[test]
+    fn no_service_gets_or_keeps_an_address_that_is_held_elsewhere() {
+        let pools = Pools::read(&from_value(json!({"data": {"default": "10.0.0.1-10.0.0.2"}})).unwrap());
+        let outcome = |subject: Service| {
+            let taken = taken(&subject, &[], &[], &held_elsewhere("10.0.0.1"));
+            allocate(&subject, &pools, &taken)
+        };
+        let [held, free] = ["10.0.0.1", "10.0.0.2"].map(|text| text.parse::<IpAddr>().unwrap());
+        assert_eq!(outcome(service("a", "", json!({}))), Ok(vec![free]));
+        assert_eq!(outcome(service("a", "10.0.0.1", json!({}))), Ok(vec![free]));
+        let request = json!({"loadBalancerIP": "10.0.0.1"});
+        assert_eq!(outcome(service("a", "", request)), Err(Error::InUse(held)));
     }
 
     #[test]

@@ -21,6 +21,8 @@ use pools::Pools;
 
 /// The ConfigMap in kube-system that defines the pools.
 const SETTINGS: &str = "keelson-load-balancer";
+/// Lists addresses that no Service may have, such as the cluster's virtual IP.
+const HELD_VARIABLE: &str = "KEELSON_HELD_ADDRESSES";
 /// Marks our kernel routes. The pod network uses 75.
 const ROUTE_PROTOCOL: u8 = 76;
 /// Node address types, and the annotations that set them. The kubelet writes the first from `--node-ip`.
@@ -58,7 +60,7 @@ pub struct BareMetal {
     settings: Informer<ConfigMap>,
     settings_changes: tokio::sync::Mutex<Subscription<ConfigMap>>,
     recorder: Recorder,
-    /// The addresses handed out in this term, which the cache of Services may not show yet.
+    /// The addresses handed out in this term, which the cache of Services may not show yet, and those held elsewhere.
     reserved: Mutex<BTreeMap<Key, Vec<IpAddr>>>,
 }
 
@@ -67,13 +69,14 @@ impl BareMetal {
     pub async fn new(informers: &Informers, settings: &Informer<ConfigMap>, recorder: &Recorder) -> Self {
         let (services, nodes) = (informers.get(), informers.get());
         tokio::join!(services.synced(), nodes.synced(), settings.synced());
+        let held = std::env::var(HELD_VARIABLE).unwrap_or_default();
         Self {
             services,
             nodes,
             settings: settings.clone(),
             settings_changes: settings.subscribe().into(),
             recorder: recorder.clone(),
-            reserved: Mutex::default(),
+            reserved: Mutex::new(allocation::held_elsewhere(&held)),
         }
     }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use super::{Sandbox, Unit, text};
 use crate::io::output::warn;
 use crate::model::addons::optional::{self, INGRESS_CONTROLLER, INGRESS_PROXY, Optional};
-use crate::model::configuration::{flag_value, with_extra_args};
+use crate::model::configuration::{Arg, flag_value, with_extra_args};
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
 use crate::render::wildcard;
@@ -135,7 +135,15 @@ fn main_unit(settings: &Settings, addon: &Optional, has_controller_unit: bool) -
     // The controller stops last, because it takes the stopped proxy out of the Gateways' Services.
     unit.after
         .extend(has_controller_unit.then_some(INGRESS_CONTROLLER));
+    unit.environment.extend(held_addresses(settings, addon));
     super::with_fatal_file(settings, unit)
+}
+
+/// Keeps the load balancer from handing out the virtual IP. Releases before 0.6 ignore the variable.
+fn held_addresses(settings: &Settings, addon: &Optional) -> Option<Arg> {
+    let assigns = *addon == optional::LOAD_BALANCER && settings.node.control_plane;
+    let address = settings.cluster.keelson.virtual_ip.filter(|_| assigns)?;
+    Some(Arg::new("KEELSON_HELD_ADDRESSES", address.to_string()))
 }
 
 fn assemble(settings: &Settings, addon: &Optional, flags: Vec<String>, mut sandbox: Sandbox) -> Unit {
@@ -277,6 +285,18 @@ pub fn dashboard_address(settings: &Settings) -> SocketAddr {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tells_the_load_balancer_the_virtual_ip() {
+        let mut settings = crate::testing::sample();
+        settings.cluster.keelson.virtual_ip = Some(Ipv4Addr::new(192, 0, 2, 100));
+        let held = Arg::new("KEELSON_HELD_ADDRESSES", "192.0.2.100");
+        assert!(
+            unit(&settings, &optional::LOAD_BALANCER)
+                .environment
+                .contains(&held)
+        );
+    }
 
     #[test]
     fn only_control_nodes_with_a_certificate_serve_the_ingress_webhook() {
