@@ -25,6 +25,7 @@ const API_VERSION: &str = "kubeadm.k8s.io/v1beta4";
 /// The API version of the kinds that upstream does not have.
 pub(crate) const KEELSON_API_VERSION: &str = "kubeadm.keelson.io/v1alpha1";
 const FILE_BYTES_MAX: u64 = 1 << 20;
+const NO_DOCUMENT: &str = "it is empty, or has only comments";
 
 /// Each kind with its API version.
 const KINDS: [(&str, &str); 8] = [
@@ -163,9 +164,10 @@ pub fn read(path: Option<&Path>) -> anyhow::Result<Configuration> {
     Ok(all)
 }
 
-/// As [`read`], but a repeated key is an error instead of a warning, and an incomplete file causes warnings.
+/// As [`read`], but an empty file or a repeated key is an error, and an incomplete file causes warnings.
 pub fn check(path: &Path) -> anyhow::Result<()> {
     let (documents, repeated) = read_with_repeated_keys(path)?;
+    ensure!(!documents.is_empty(), "{}: {NO_DOCUMENT}", invalid(path));
     ensure!(repeated.is_empty(), "{}: {}", invalid(path), repeated.join("\n"));
     let all = from_documents(documents).with_context(|| invalid(path))?;
     warn_about_fields(&all);
@@ -180,7 +182,11 @@ pub fn read_partial(path: Option<&Path>) -> anyhow::Result<Configuration> {
     let Some(path) = path else {
         return Ok(Configuration::default());
     };
-    let all = convert(read_documents(path)?).with_context(|| invalid(path))?;
+    let documents = read_documents(path)?;
+    if documents.is_empty() {
+        crate::io::output::warn(format!("{}: {NO_DOCUMENT}", path.display()));
+    }
+    let all = convert(documents).with_context(|| invalid(path))?;
     warn_about_fields(&all);
     Ok(all)
 }
