@@ -81,7 +81,7 @@ enum Command {
     /// Check and renew certificates
     #[command(subcommand)]
     Certs(certs::CertsCommand),
-    /// Print and check configuration files
+    /// Print and check configuration files; to change a setting, run 'kubeadm upgrade cluster --config FILE'
     #[command(subcommand_required = true, arg_required_else_help = true)]
     Config(config::ConfigArgs),
     /// Undo 'kubeadm init' or 'kubeadm join' on this machine

@@ -7,6 +7,7 @@ pub(crate) mod firewall;
 pub(crate) mod paths;
 pub mod preflight;
 pub(crate) mod ranges;
+pub(crate) mod risks;
 pub mod runtime;
 pub(crate) mod second_cluster;
 pub mod services;

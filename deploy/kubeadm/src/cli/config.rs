@@ -7,12 +7,14 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::node::warn_without_effect;
+use crate::commands::upgrade::reconfigure;
+use crate::commands::upgrade::target::Scope;
 use crate::io::files;
 use crate::io::yaml::render_all as documents;
 use crate::model::configuration;
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
-use crate::phase::{paths, trial};
+use crate::phase::{risks, trial};
 
 #[derive(Args, Debug)]
 pub struct ConfigArgs {
@@ -115,18 +117,19 @@ fn try_components(path: &Path) -> anyhow::Result<()> {
     trial::require_known_flags(&file)?;
     let is_change = !file.has("InitConfiguration") && !file.has("JoinConfiguration");
     // Only root can read the record.
-    if let Some(old) = Settings::load(&Layout::default())
+    match Settings::load(&Layout::default())
         .ok()
         .flatten()
         .filter(|_| is_change)
     {
-        let mut new = old.clone();
-        new.cluster = old.cluster.with(&file)?;
-        paths::check_change(&old, &new)
-            .and_then(|()| trial::require_start(&old, &new))
-            .context("this node could not use the file")?;
+        Some(old) => {
+            let mut new = old.clone();
+            reconfigure(&old, &mut new, &file, None, Scope::Cluster)
+                .and_then(|_| trial::require_start(&old, &new))
+                .context("this node could not use the file")
+        }
+        None => risks::warn_about_file(&file, is_change),
     }
-    Ok(())
 }
 
 /// The values upstream shows where there is no default: an address and a token to replace.
@@ -184,6 +187,19 @@ fn join_defaults() -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_without_documents_is_not_valid() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for text in ["", "\n", "# maxPods: 50\n", "---\n"] {
+            std::fs::write(file.path(), text).unwrap();
+            let error = configuration::check(file.path()).unwrap_err().to_string();
+            assert!(
+                error.ends_with("it is empty, or has only comments"),
+                "{text:?}: {error}"
+            );
+        }
+    }
 
     #[test]
     fn the_printed_defaults_are_accepted() {

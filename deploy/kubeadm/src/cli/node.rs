@@ -339,12 +339,6 @@ pub fn print_changes(old: Option<&Settings>, new: &Settings) {
     if let Some(found) = found.filter(|found| !found.is_empty()) {
         say("config", changes::describe(&found));
     }
-    for line in old
-        .into_iter()
-        .flat_map(|old| crate::render::changes::warnings(old, new))
-    {
-        warn(line);
-    }
 }
 
 /// Prints the changes of a separate setting. They go to standard error, because a dry run prints the setting.

@@ -13,7 +13,7 @@ use crate::operations::api;
 use crate::operations::machine::Machine;
 use crate::operations::rollout::turn;
 use crate::phase::step::Step;
-use crate::phase::{self, Phase, Run, addons, certs, preflight, services, table, upload};
+use crate::phase::{self, Phase, Run, addons, certs, preflight, risks, services, table, upload};
 
 /// Every phase, in order.
 pub const PHASES: &[Phase] = table! {
@@ -98,6 +98,7 @@ pub async fn run(run: &mut Run, selected: &[&'static Phase], whole: bool) -> any
         Box::pin(phase::second_cluster::refuse_init(&run.settings, run)).await?;
     }
     run.execute(checks).await?;
+    judge(&run.settings, steps, whole)?;
     if !whole {
         try_change(&run.settings, steps)?;
     }
@@ -136,12 +137,32 @@ fn omits_dns_pods(cluster: &Cluster, phases: &[&Phase]) -> bool {
     is_on_nodes && has("addon/coredns") && !has("addon/network")
 }
 
+fn stores_settings(steps: &[&Phase]) -> bool {
+    let stores = |phase: &&Phase| STORING_PHASES.iter().any(|name| phase.matches(name));
+    steps.iter().any(stores)
+}
+
+/// Judges the settings of a new node, or what the phases change on one that is set up.
+fn judge(new: &Settings, steps: &[&Phase], whole: bool) -> Result<(), risks::Refused> {
+    let Some(mut old) = risks::running_node(new) else {
+        risks::warn_about_new_node(new);
+        return Ok(());
+    };
+    if !stores_settings(steps) {
+        return Ok(());
+    }
+    if whole {
+        // A repeated `init` takes these from the host again, as it does at each start of a local cluster.
+        old.node.name.clone_from(&new.node.name);
+        (old.node.address, old.node.second_address) = (new.node.address, new.node.second_address);
+    }
+    risks::judge_change(&old, new, risks::Origin::Operator)
+}
+
 /// Single phases have no health gate and no rollback, so on a running node they at least try what they change.
 fn try_change(new: &Settings, steps: &[&Phase]) -> anyhow::Result<()> {
-    let stores_settings = |phase: &&Phase| STORING_PHASES.iter().any(|name| phase.matches(name));
-    let recorded = Settings::load(&new.layout).ok().flatten();
-    let running = recorded.filter(|own| own.node.control_plane && own.unfinished.is_none());
-    let Some(old) = running.filter(|_| steps.iter().any(stores_settings)) else {
+    let running = risks::running_node(new).filter(|own| own.node.control_plane);
+    let Some(old) = running.filter(|_| stores_settings(steps)) else {
         return Ok(());
     };
     phase::paths::check_change(&old, new)

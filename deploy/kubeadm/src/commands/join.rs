@@ -48,6 +48,7 @@ pub async fn run(run: &mut Run, selected: &[&'static Phase], whole: bool) -> any
     }
     checks::discover(run).await?;
     units::check(&run.settings)?;
+    phase::risks::judge_join(&run.settings)?;
     if !whole {
         return run.execute_alone(steps).await;
     }

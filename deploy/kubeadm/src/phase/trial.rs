@@ -33,7 +33,6 @@ pub(crate) fn require_start(old: &Settings, new: &Settings) -> anyhow::Result<()
         return Ok(());
     }
     refuse_other_runtime(old, new)?;
-    refuse_lost_controllers(old, new)?;
     let (bin_dir, is_new_release) = (layout::bin_dir()?, old.bin_dir != new.bin_dir);
     let [old, new] = [old, new].map(|settings| Settings {
         bin_dir: bin_dir.clone(),
@@ -122,25 +121,6 @@ fn unit_named(settings: &Settings, name: &str) -> Option<Unit> {
         .ok()?
         .into_iter()
         .find(|unit| unit.name == name)
-}
-
-/// The gate would see this only once a changed controller manager leads, which may be after the first node.
-fn refuse_lost_controllers(old: &Settings, new: &Settings) -> anyhow::Result<()> {
-    let runs_defaults = |settings: &Settings| {
-        let unit = unit_named(settings, "kube-controller-manager")?;
-        let lists = unit
-            .command
-            .iter()
-            .filter_map(|word| word.strip_prefix("--controllers="));
-        let names = Vec::from_iter(lists.flat_map(|list| list.split(',')));
-        Some(names.is_empty() || names.contains(&"*"))
-    };
-    ensure!(
-        runs_defaults(old) != Some(true) || runs_defaults(new) != Some(false),
-        "--controllers without '*' turns off every controller that it does not name: write '*,NAME' to add one, \
-         and '*,-NAME' to remove one"
-    );
-    Ok(())
 }
 
 /// The eviction signals that the kubelet's check has logged as being below their thresholds.
@@ -398,24 +378,6 @@ mod tests {
                 .unwrap();
             assert_eq!(files::read(Path::new(path)).unwrap(), content);
         }
-    }
-
-    #[test]
-    fn refuses_a_list_of_controllers_that_loses_the_defaults() {
-        let (_dir, standard) = crate::testing::control_node();
-        let [added, only] = ["*,tokencleaner", "tokencleaner"].map(|list| {
-            let mut settings = standard.clone();
-            settings
-                .cluster
-                .config
-                .controller_manager
-                .extra_args
-                .push(Arg::new("controllers", list));
-            settings
-        });
-        refuse_lost_controllers(&standard, &added).unwrap();
-        refuse_lost_controllers(&standard, &only).unwrap_err();
-        refuse_lost_controllers(&only, &only).unwrap();
     }
 
     #[test]

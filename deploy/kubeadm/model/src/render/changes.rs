@@ -9,45 +9,11 @@ use crate::model::configuration::{Arg, drop_unset, overlay, parse_flags};
 use crate::model::patches;
 use crate::model::settings::Settings;
 
-const ISSUER: &str = "service-account-issuer";
-
 pub fn between(old: &Settings, new: &Settings) -> Vec<Change> {
     changes::between(
         &documents(&with_default_flags(old, new)),
         &documents(&with_default_flags(new, old)),
     )
-}
-
-/// The consequences of a change that its list does not make plain, and that the health gate cannot see.
-pub fn warnings(old: &Settings, new: &Settings) -> Vec<&'static str> {
-    let [old, new] = [old, new].map(|settings| flags_of(settings, "kube-apiserver"));
-    let restricts_nodes = |flags: &[Arg]| {
-        let lists = |name: &str| {
-            let mut plugins = values(flags, name).into_iter().flat_map(|list| list.split(','));
-            plugins.any(|plugin| plugin.trim() == "NodeRestriction")
-        };
-        lists("enable-admission-plugins") && !lists("disable-admission-plugins")
-    };
-    let mut found = Vec::new();
-    if restricts_nodes(&old) && !restricts_nodes(&new) {
-        found.push(
-            "this turns off NodeRestriction, so every kubelet can change other nodes and their pods; to keep it, \
-             list it in enable-admission-plugins",
-        );
-    }
-    let (before, after) = (values(&old, ISSUER), values(&new, ISSUER));
-    if before.iter().any(|issuer| !after.contains(issuer)) {
-        found.push(
-            "the API will refuse the tokens that running pods have from the former service-account-issuer; to keep \
-             them valid, give the flag twice, with the new issuer first",
-        );
-    }
-    found
-}
-
-fn values<'a>(flags: &'a [Arg], name: &str) -> Vec<&'a str> {
-    let named = flags.iter().filter(|arg| arg.name == name);
-    named.map(|arg| arg.value.as_str()).collect()
 }
 
 fn flags_of(settings: &Settings, name: &str) -> Vec<Arg> {
@@ -123,17 +89,6 @@ mod tests {
         let (plain, changed) = (with_flags(&[]), with_flags(&["--enable-admission-plugins=X"]));
         assert!(describe(&plain, &changed).ends_with("[enable-admission-plugins]: NodeRestriction -> X"));
         assert!(describe(&changed, &plain).ends_with("[enable-admission-plugins]: X -> NodeRestriction"));
-    }
-
-    #[test]
-    fn warns_about_node_restriction_and_a_dropped_issuer() {
-        let new = "--service-account-issuer=https://a.example";
-        let old = "--service-account-issuer=https://kubernetes.default.svc.cluster.local";
-        let count = |flags: &[&str]| warnings(&with_flags(&[]), &with_flags(flags)).len();
-        assert_eq!(count(&["--enable-admission-plugins=X"]), 1);
-        assert_eq!(count(&["--disable-admission-plugins=NodeRestriction"]), 1);
-        assert_eq!(count(&["--enable-admission-plugins=X,NodeRestriction"]), 0);
-        assert_eq!((count(&[new]), count(&[new, old])), (1, 0));
     }
 
     #[test]

@@ -13,6 +13,7 @@ use crate::model::configuration::Configuration;
 use crate::model::local_settings::LocalSettings;
 use crate::model::settings::Settings;
 use crate::operations::legacy;
+use crate::phase::risks::{self, Origin};
 use crate::phase::services::files_of;
 use crate::render::units::{self, Unit};
 
@@ -204,14 +205,13 @@ pub(crate) fn reconfigure(
         let cluster = (scope == Scope::Cluster).then_some(&mut new.cluster);
         crate::model::patches::update(&mut new.node.patches, cluster, dir, file.replaces())?;
     }
-    if new.node.control_plane || scope == Scope::Local {
-        refuse_unsafe_changes(old, new)?;
-    }
     units::check(new)?;
+    let origin = match scope {
+        Scope::Cluster | Scope::Local => Origin::Operator,
+        Scope::Node | Scope::Quota | Scope::Discard => Origin::Cluster,
+    };
+    risks::judge_change(old, new, origin)?;
     crate::phase::paths::check_change(old, new)?;
-    for line in crate::render::changes::warnings(old, new) {
-        crate::io::output::warn(line);
-    }
     let mut all = Vec::from_iter(
         [&stored, old]
             .into_iter()
@@ -220,57 +220,4 @@ pub(crate) fn reconfigure(
     all.sort_by(|a, b| a.path.cmp(&b.path));
     all.dedup_by(|a, b| a.path == b.path);
     Ok(all)
-}
-
-/// These changes could pass the health gate and still lose data or break every pod.
-fn refuse_unsafe_changes(old: &Settings, new: &Settings) -> anyhow::Result<()> {
-    let fixed = |settings: &Settings| {
-        let cluster = &settings.cluster;
-        let primary = |list: &str| list.split(',').next().unwrap_or_default().to_owned();
-        [
-            ("networking.podSubnet", primary(cluster.pod_cidr())),
-            ("networking.serviceSubnet", primary(cluster.service_cidr())),
-            ("networking.dnsDomain", cluster.dns_domain().to_owned()),
-            (
-                "etcd",
-                if cluster.is_stacked() {
-                    settings.store_dir().display().to_string()
-                } else {
-                    "external".to_owned()
-                },
-            ),
-        ]
-    };
-    for ((field, was), (_, is)) in fixed(old).into_iter().zip(fixed(new)) {
-        ensure!(
-            was == is,
-            "{field} cannot change from {was} to {is} in an upgrade"
-        );
-    }
-    let own_keys = !old.cluster.agentless && !crate::model::encryption::is_managed(&old.cluster);
-    ensure!(
-        !(own_keys && crate::model::encryption::is_managed(&new.cluster)),
-        "dropping encryption-provider-config would make Secrets unreadable"
-    );
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn refuses_to_move_the_store() {
-        let mut old = crate::testing::sample();
-        old.layout = crate::model::layout::Layout::default();
-        let new = old.clone();
-        assert!(refuse_unsafe_changes(&old, &new).is_ok());
-        old.cluster.config.etcd.local.data_dir = Some("/data".into());
-        assert!(
-            refuse_unsafe_changes(&old, &new)
-                .unwrap_err()
-                .to_string()
-                .starts_with("etcd cannot change")
-        );
-    }
 }
