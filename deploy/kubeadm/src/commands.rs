@@ -6,6 +6,7 @@ pub mod init;
 pub mod join;
 pub(crate) mod order;
 pub(crate) mod repair;
+mod replica;
 pub mod reset;
 pub mod restore;
 pub mod upgrade;

@@ -12,7 +12,6 @@ mod installation;
 pub(super) mod inventory;
 pub(crate) mod plan;
 pub(crate) mod procedure;
-mod replica;
 pub(crate) mod rollback;
 mod shared;
 pub(crate) mod step;

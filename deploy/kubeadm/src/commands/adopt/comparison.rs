@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::PHASE;
 use super::findings::Findings;
 use super::inventory::{self, Objects};
-use super::replica::Replica;
+use crate::commands::replica::Replica;
 use crate::io::output::say;
 use crate::model::settings::Settings;
 
