@@ -21,28 +21,48 @@ pub(super) const PATH: &str = "/debug/invalid_objects";
 /// An error may quote a value of any length.
 const PROBLEM_CHARS_MAX: usize = 200;
 
-/// Resources whose caches are still loading are left out.
+/// Resources whose caches are still loading are only counted. `loading` and `undecryptable` are left out if zero.
 pub(super) async fn serve(registry: &Registry) -> Response {
     long_work::expect_bytes(LONG_WORK_BYTES).await;
     let (mut count, mut objects, mut pace) = (0_usize, Vec::new(), Pace::default());
-    for hub in registry.hubs().into_iter().filter(|hub| !hub.cache.is_loading()) {
+    let (mut undecryptable, mut loading) = (0_usize, 0_usize);
+    for hub in registry.hubs() {
+        if hub.cache.is_loading() {
+            loading += 1;
+            continue;
+        }
         let entries = hub.cache.list(&Selection::all(None), &Page::default()).entries;
         for entry in entries.iter() {
             if let Some(problem) = entry.problem(|entry| invalid_value(entry, &hub.def)) {
+                let lacks_key = entry.unreadable().is_some_and(|why| why.encrypted.is_some());
                 count += 1;
+                undecryptable += usize::from(lacks_key);
                 if count <= UNREADABLE_NAMED_MAX {
-                    objects.push(json!({
+                    let mut object = json!({
                         "resource": hub.kind.info().group_resource().to_string(),
                         "key": entry.key,
                         "problem": String::from_iter(problem.chars().take(PROBLEM_CHARS_MAX)),
-                    }));
+                    });
+                    if lacks_key {
+                        object["undecryptable"] = json!(true);
+                    }
+                    objects.push(object);
                 }
             }
             pace.step().await;
         }
     }
-    let report = json!({"count": count, "objects": objects}).to_string();
-    body::response(StatusCode::OK, "application/json", Body::whole(report))
+    let mut report = json!({"count": count, "objects": objects});
+    for (field, number) in [("undecryptable", undecryptable), ("loading", loading)] {
+        if number > 0 {
+            report[field] = json!(number);
+        }
+    }
+    body::response(
+        StatusCode::OK,
+        "application/json",
+        Body::whole(report.to_string()),
+    )
 }
 
 fn invalid_value(entry: &Entry, def: &TypeDef) -> Option<String> {

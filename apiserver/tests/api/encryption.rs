@@ -218,6 +218,9 @@ async fn hanging_kms_fails_closed_and_recovers() {
     until("the server is live", async || client.get("/livez").await.0 == 200).await;
     assert_eq!(client.get("/readyz/kms-providers").await.0, 500);
     assert_eq!(client.get(SECRET).await.0, 500);
+    let report = client.get("/debug/invalid_objects").await.1;
+    assert_eq!(report["undecryptable"], 1, "{report}");
+    assert_eq!(report["objects"][0]["undecryptable"], true, "{report}");
     let unsafe_delete = json!({"ignoreStoreReadErrorWithClusterBreakingPotential": true});
     assert_eq!(client.delete(SECRET, &unsafe_delete).await.0, 503);
     assert_eq!(client.post(SECRETS, &object("b")).await.0, 500);

@@ -49,10 +49,13 @@ pub async fn run(args: StatusArgs) -> anyhow::Result<()> {
         Output::Json => println!("{:#}", verdict.to_json()),
         Output::Yaml => print!("{}", yaml::render(&verdict.to_json())),
     }
+    let mut lacks_keys = false;
     if !verdict.partial
         && let Ok(client) = client(&args).await
     {
-        let lines = invalid_objects::lines(&client).await;
+        let found = invalid_objects::observe(&client).await;
+        let lines = found.lines;
+        lacks_keys = found.lacks_keys;
         match args.output {
             Output::Text => print!("{lines}"),
             Output::Json | Output::Yaml => eprint!("{lines}"),
@@ -63,6 +66,7 @@ pub async fn run(args: StatusArgs) -> anyhow::Result<()> {
         "cannot reach the API; only this node and the control plane are shown"
     );
     ensure!(verdict.is_healthy(), "some components are unhealthy");
+    ensure!(!lacks_keys, "the API server cannot decrypt some stored objects");
     Ok(())
 }
 

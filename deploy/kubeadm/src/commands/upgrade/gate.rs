@@ -22,6 +22,7 @@ use crate::model::settings::{Settings, require_address};
 use crate::operations::api;
 use crate::operations::fitness::Baseline;
 use crate::operations::status::checks::Checker;
+use crate::operations::status::invalid_objects;
 use crate::render::units;
 
 /// How long the units must run without a crash after the last restart.
@@ -234,7 +235,7 @@ impl<'a> Gate<'a> {
                         None => "the unit is not running".to_owned(),
                     },
                 )?;
-            self.check(unit, pid, since).await.map(|()| Ok(pid))
+            invalid_objects::unless_key_is_missing(self.check(unit, pid, since).await.map(|()| pid))
         };
         let pid = api::retry(self.limit, healthy)
             .await
