@@ -190,7 +190,7 @@ async fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Adopt(command) => Box::pin(adopt::run(command)).await,
         Command::Token(command) => token::run(command).await,
         Command::Certs(command) => certs::run(command).await,
-        Command::Config(args) => config::run(&args),
+        Command::Config(args) => config::run(&args).await,
         Command::Reset(args) => reset::run(args).await,
         Command::Version(args) => version::run(&args),
         Command::Addon(command) => addon::run(command).await,

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::node::warn_without_effect;
+use crate::commands::upgrade::data_trial::{self, Mode};
 use crate::commands::upgrade::reconfigure;
 use crate::commands::upgrade::target::Scope;
 use crate::io::files;
@@ -74,7 +75,7 @@ pub enum PrintCommand {
 }
 
 /// Runs the command.
-pub fn run(args: &ConfigArgs) -> anyhow::Result<()> {
+pub async fn run(args: &ConfigArgs) -> anyhow::Result<()> {
     warn_without_effect(&[
         ("kubeconfig", args.kubeconfig.is_some()),
         ("allow-experimental-api", args.allow_experimental_api),
@@ -104,7 +105,7 @@ pub fn run(args: &ConfigArgs) -> anyhow::Result<()> {
         ),
         ConfigCommand::Validate { config } => {
             configuration::check(config)?;
-            try_components(config)?;
+            try_components(config).await?;
             println!("ok");
         }
     }
@@ -112,7 +113,7 @@ pub fn run(args: &ConfigArgs) -> anyhow::Result<()> {
 }
 
 /// The programs check the file's flags. On a node, they also try a file of changes with the node's other settings.
-fn try_components(path: &Path) -> anyhow::Result<()> {
+async fn try_components(path: &Path) -> anyhow::Result<()> {
     let file = configuration::from_documents(configuration::read_documents(path)?)?;
     trial::require_known_flags(&file)?;
     let is_change = !file.has("InitConfiguration") && !file.has("JoinConfiguration");
@@ -126,7 +127,8 @@ fn try_components(path: &Path) -> anyhow::Result<()> {
             let mut new = old.clone();
             reconfigure(&old, &mut new, &file, None, Scope::Cluster)
                 .and_then(|_| trial::require_start(&old, &new))
-                .context("this node could not use the file")
+                .context("this node could not use the file")?;
+            Box::pin(data_trial::require_safe(&old, &new, Mode::Strict)).await
         }
         None => risks::warn_about_file(&file, is_change),
     }

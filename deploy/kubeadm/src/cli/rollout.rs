@@ -8,6 +8,7 @@ use clap::{ArgGroup, Args};
 use keelson_machinery::time::parse_std_duration;
 
 use super::node::LayoutArgs;
+use crate::commands::upgrade::data_trial::{self, Mode};
 use crate::commands::upgrade::local;
 use crate::commands::upgrade::target::Scope;
 use crate::io::{files, text};
@@ -95,6 +96,14 @@ pub async fn upgrade(args: &UpgradeClusterArgs) -> anyhow::Result<()> {
     if args.packages.is_empty() {
         crate::phase::trial::require_start(&own, &new).context("nothing was changed")?;
     }
+    let mode = if args.packages.is_empty() {
+        Mode::Strict
+    } else {
+        Mode::Forced
+    };
+    Box::pin(data_trial::require_safe(&own, &new, mode))
+        .await
+        .context("nothing was changed")?;
     let request = upgrade::Request {
         packages: args.packages.clone(),
         file: args.config.is_some().then_some(file),

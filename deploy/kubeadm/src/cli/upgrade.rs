@@ -113,6 +113,7 @@ pub async fn run(command: &UpgradeCommand) -> anyhow::Result<()> {
                 println!("\n{}", crate::io::output::table(&rows));
             }
             plan.try_settings()?;
+            plan.try_on_data(false).await?;
             plan.check_health()?;
             println!(
                 "Run 'kubeadm upgrade apply' on one control node, then 'kubeadm upgrade node' on each other node."

@@ -2,6 +2,7 @@
 
 use anyhow::Context;
 
+use crate::commands::upgrade::data_trial::{self, Mode};
 use crate::engine::{Engine, Journal, Plan, Procedure, Resume};
 use crate::host::store_client::Store;
 use crate::io::output::warn;
@@ -100,7 +101,7 @@ pub async fn run(run: &mut Run, selected: &[&'static Phase], whole: bool) -> any
     run.execute(checks).await?;
     judge(&run.settings, steps, whole)?;
     if !whole {
-        try_change(&run.settings, steps)?;
+        try_change(&run.settings, steps).await?;
     }
     let restarts_store = run.settings.has_store() && steps.iter().any(|phase| phase.name == "etcd/local");
     let turn = match restarts_store && !run.options.dry_run {
@@ -160,14 +161,16 @@ fn judge(new: &Settings, steps: &[&Phase], whole: bool) -> Result<(), risks::Ref
 }
 
 /// Single phases have no health gate and no rollback, so on a running node they at least try what they change.
-fn try_change(new: &Settings, steps: &[&Phase]) -> anyhow::Result<()> {
+async fn try_change(new: &Settings, steps: &[&Phase]) -> anyhow::Result<()> {
     let running = risks::running_node(new).filter(|own| own.node.control_plane);
     let Some(old) = running.filter(|_| stores_settings(steps)) else {
         return Ok(());
     };
     phase::paths::check_change(&old, new)
         .and_then(|()| phase::trial::require_start(&old, new))
-        .context("nothing was changed")
+        .context("nothing was changed")?;
+    let tried = Box::pin(data_trial::require_safe(&old, new, Mode::WithoutRollback)).await;
+    tried.context("nothing was changed")
 }
 
 /// On a node that is set up, settings that single phases change and do not upload become local settings.

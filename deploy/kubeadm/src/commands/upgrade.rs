@@ -2,6 +2,7 @@
 //!
 //! Units restart one at a time, each behind a health gate. If one fails, the previous files and binaries come back.
 
+pub(crate) mod data_trial;
 pub(super) mod gate;
 pub(crate) mod host;
 pub(crate) mod local;
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 
+use self::data_trial::Mode;
 use self::host::UpgradeHost;
 use self::procedure::Upgrade;
 pub(crate) use self::target::reconfigure;
@@ -97,12 +99,19 @@ impl Plan {
         crate::phase::trial::require_start(&self.target.old, &self.target.new)
     }
 
+    /// Tries the API server's settings on the stored data and on the credentials in use.
+    pub(crate) async fn try_on_data(&self, force: bool) -> anyhow::Result<()> {
+        let mode = if force { Mode::Forced } else { Mode::Strict };
+        Box::pin(data_trial::require_safe(&self.target.old, &self.target.new, mode)).await
+    }
+
     /// Carries the plan out; `limit` is how long each unit has to become healthy.
     pub async fn apply(&self, limit: Duration, force: bool) -> anyhow::Result<()> {
         match self.try_settings() {
             Err(error) if force => warn(format!("{error:#}")),
             tried => tried.context("nothing was changed")?,
         }
+        self.try_on_data(force).await.context("nothing was changed")?;
         let _turn = turn::take_for(&self.target.old, self.outdated.restarts_store()).await?;
         let engine = Engine::without_lock(&Machine, &self.target.old.layout, false);
         engine.run(&mut Upgrade::to(&self.target, limit, force)).await?;
@@ -131,6 +140,7 @@ impl Plan {
             .run(&mut Upgrade::to(&self.target, Duration::ZERO, false))
             .await?;
         self.try_settings()?;
+        self.try_on_data(false).await?;
         self.check_health()
     }
 }

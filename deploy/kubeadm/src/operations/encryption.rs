@@ -230,21 +230,25 @@ pub async fn rotate(settings: &Settings) -> anyhow::Result<()> {
 /// Longer than an API server works on one write.
 const WRITE_DEADLINE: Duration = Duration::from_secs(35);
 
-async fn wait_until_loaded(client: &Client, settings: &Settings, text: &str) -> anyhow::Result<()> {
+/// Whether an API server's metrics say that it uses the file with this text.
+pub(crate) fn is_loaded(metrics: &str, text: &str) -> bool {
     let hash = format!("hash=\"sha256:{:x}\"", Sha256::digest(text));
+    metrics.lines().any(|line| {
+        line.starts_with("apiserver_encryption_config_controller_last_config_info")
+            && line.contains(&hash)
+            && !line.ends_with(" 0")
+    })
+}
+
+async fn wait_until_loaded(client: &Client, settings: &Settings, text: &str) -> anyhow::Result<()> {
     let mut nodes = cluster::all_control_nodes(client, settings).await?;
     nodes.insert(settings.node.name.clone(), settings.api_address());
     for (name, address) in nodes {
         let server = api::admin_at(settings, address).await?;
         let loaded = async || {
             let metrics = api::get(&server, "/metrics").await?;
-            let reported = |line: &str| {
-                line.starts_with("apiserver_encryption_config_controller_last_config_info")
-                    && line.contains(&hash)
-                    && !line.ends_with(" 0")
-            };
             ensure!(
-                metrics.lines().any(reported),
+                is_loaded(&metrics, text),
                 "it uses other keys; check keelson-agent there"
             );
             Ok(())
