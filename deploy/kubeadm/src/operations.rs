@@ -36,4 +36,5 @@ pub mod status;
 pub mod tokens;
 pub(crate) mod transfer;
 pub(crate) mod upgraded;
+pub(crate) mod upload_undo;
 pub(crate) mod versions;

@@ -19,6 +19,7 @@ mod recovery;
 mod repair_host;
 mod reset;
 mod restore;
+mod rollbacks;
 mod rollout;
 mod rotation;
 mod script;

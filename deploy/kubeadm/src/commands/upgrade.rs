@@ -28,9 +28,9 @@ use crate::model::cluster::Cluster;
 use crate::model::configuration::Configuration;
 use crate::model::layout::Layout;
 use crate::model::settings::Settings;
-use crate::operations::compression;
 use crate::operations::machine::Machine;
 use crate::operations::rollout::turn;
+use crate::operations::{compression, upload_undo};
 
 /// A node's settings before and after, and how they differ.
 pub struct Plan {
@@ -161,6 +161,10 @@ async fn undo(layout: &Layout, waits: bool) -> anyhow::Result<bool> {
         Ok(Some(settings)) if layout.rollback().exists() => turn::take(&settings).await?,
         _ => None,
     };
+    // The next upgrade must not start from settings that an earlier one has rejected.
+    if waits && let Err(error) = Box::pin(upload_undo::finish(&Machine, layout)).await {
+        warn(format!("{error:#}"));
+    }
     Engine::without_lock(&Machine, layout, false)
         .roll_back(&mut Upgrade::unfinished(layout, waits))
         .await

@@ -30,6 +30,7 @@ mod sandboxes;
 mod signer;
 mod state;
 mod table;
+mod upload_undo;
 mod virtual_ip;
 
 use std::rc::Rc;

@@ -107,6 +107,16 @@ fn save_admitted(host: &impl Host, layout: &Layout, admitted: &Admitted) -> anyh
     host.write_secret(&admitted_file(layout), &serde_json::to_string(admitted)?)
 }
 
+/// Returns to a saved record. A rule that kubeadm has removed since then must not look like the operator's deletion.
+pub(crate) fn restore_admitted(host: &impl Host, layout: &Layout, saved: &str) -> anyhow::Result<()> {
+    let mut admitted: Admitted = serde_json::from_str(saved).unwrap_or_default();
+    let now = load_admitted(host, layout);
+    for (firewall, parts) in &mut admitted {
+        parts.retain(|part| now.get(firewall).is_some_and(|kept| kept.contains(part)));
+    }
+    save_admitted(host, layout, &admitted)
+}
+
 pub(crate) fn is_managed(layout: &Layout) -> bool {
     Permission::path(layout).exists()
 }

@@ -35,6 +35,7 @@ impl World {
         let Ok(store) = self.any_api() else { return };
         let path = Layout::default().api_servers();
         for node in self.agents() {
+            self.finish_upload_undo(node);
             let (machine, listed) = (&mut self.machines[node], &self.stores[&store].control_nodes);
             let recorded = machine.read(&path).unwrap_or_default();
             if let Some(text) = control_nodes::plan(&machine.settings(), listed, recorded, Cause::NewVersion)

@@ -15,6 +15,7 @@ use crate::commands::upgrade::target::{Scope, Target};
 use crate::engine::{Engine, Failure, journal};
 use crate::model::configuration::{self, Configuration};
 use crate::model::layout::Layout;
+use crate::operations::upload_undo;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Command {
@@ -133,19 +134,19 @@ impl Command {
                 .await;
         }
         let engine = Engine::lock(host, &layout, dry_run)?;
+        if !dry_run {
+            _ = upload_undo::finish(host, &layout).await;
+        }
         let has_undone = engine.roll_back(&mut Upgrade::unfinished(&layout, true)).await?;
         let Self::Upgrade(scope, edit) = self else {
             ensure!(has_undone, NoUpgrade);
             return Ok(());
         };
         let target = Target::observe(host, settings(), None, &file(edit), None, scope).await?;
+        let before = host.world.borrow().configured();
         let result = engine.run(&mut Upgrade::to(&target, Duration::ZERO, false)).await;
-        if let Err(Some(Failure::RolledBack { .. })) = result.as_ref().map_err(|error| error.downcast_ref())
-            && serde_json::to_string(&settings())? != serde_json::to_string(&target.old)?
-        {
-            host.world
-                .borrow_mut()
-                .violate("the upgrade reports a rollback but kept its settings".to_owned());
+        if let Err(Some(Failure::RolledBack { .. })) = result.as_ref().map_err(|error| error.downcast_ref()) {
+            host.world.borrow_mut().check_rolled_back(host.node, &before);
         }
         result
     }

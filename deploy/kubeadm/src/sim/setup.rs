@@ -156,6 +156,8 @@ pub(super) fn write_credentials(machine: &mut Machine, settings: &Settings, publ
 impl Data {
     pub fn upload(&mut self, settings: &Settings) {
         self.admins.upload();
+        let info = objects::cluster_info(settings, "");
+        self.cluster_info = info["data"]["kubeconfig"].as_str().unwrap().to_owned();
         self.apply_config_map(&settings.cluster.config_map(&settings.endpoint()));
         self.apply_config_map(&objects::kubelet_config_map(
             &objects::kubelet_configuration(settings).unwrap(),

@@ -25,6 +25,8 @@ pub(super) struct Data {
     pub objects: BTreeSet<String>,
     /// The documents of `kubeadm-config` and `kubelet-config`.
     pub documents: Rc<BTreeMap<String, String>>,
+    /// The kubeconfig in `cluster-info`.
+    pub cluster_info: String,
     pub control_nodes: ControlNodes,
     /// The records of applied manifests.
     pub secrets: BTreeMap<String, Secret>,

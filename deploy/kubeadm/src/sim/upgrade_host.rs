@@ -7,6 +7,7 @@ use anyhow::{Result, bail, ensure};
 
 use super::host::SimHost;
 use super::machine::key;
+use super::rollbacks::UNRESOLVED_SUFFIX;
 use crate::commands::upgrade::host::UpgradeHost;
 use crate::commands::upgrade::target::Target;
 use crate::engine::{Host, UnitAction};
@@ -59,7 +60,12 @@ impl UpgradeHost for SimHost<'_> {
         self.machine().is_held(unit)
     }
 
-    async fn confirm_stable(&self, _: &Self::Gate<'_>) -> Result<()> {
+    async fn confirm_stable(&self, gate: &Self::Gate<'_>) -> Result<()> {
+        let endpoint = gate.endpoint();
+        ensure!(
+            !endpoint.ends_with(UNRESOLVED_SUFFIX),
+            "the API does not answer at {endpoint}"
+        );
         self.change(|_| Ok(()))
     }
 
@@ -136,6 +142,10 @@ impl UpgradeHost for SimHost<'_> {
     }
 
     fn remove_dropped_names(&self, _: &Target) -> Result<()> {
+        Ok(())
+    }
+
+    fn restore_names(&self, _: &Settings, _: &Settings) -> Result<()> {
         Ok(())
     }
 

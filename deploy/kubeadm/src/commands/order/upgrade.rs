@@ -13,14 +13,16 @@ use crate::commands::upgrade::snapshot::Snapshot;
 use crate::host::package::Unpacked;
 use crate::host::release;
 use crate::host::scratch::Scratch;
-use crate::io::output::say;
+use crate::io::output::{say, warn};
 use crate::io::{files, process, stream, yaml};
 use crate::model::layout::Layout;
+use crate::model::local_settings;
 use crate::model::orders::{Package, Upgrade};
 use crate::model::settings::Settings;
 use crate::operations::machine::Machine;
 use crate::operations::rollout::unchanged::release_name;
 use crate::operations::status::local::INSTALLED;
+use crate::operations::upload_undo::{DocumentHost, Documents, UploadUndo};
 use crate::operations::{api, transfer};
 use crate::render::units;
 
@@ -57,11 +59,22 @@ pub(super) async fn run(
         Snapshot::capture(&Machine, settings)?,
         files::read(&layout.record())?,
     );
+    let stored = match action.documents {
+        Some(_) => Some(api::retry(CONNECT_LIMIT, async || Machine.read_documents(settings).await).await?),
+        None => None,
+    };
     drop(lock);
     if let Err(mut error) = switch(settings, action, &dir, scratch.path()).await {
         let _lock = layout.lock()?;
         // The new kubeadm has rolled back, unless it crashed or failed after its commit.
         if layout.rollback().exists() || files::read(&layout.record())? != record {
+            if let Some(stored) = stored.filter(|_| !layout.rollback().exists())
+                && let Err(error) = save_upload_undo(settings, stored)
+            {
+                warn(format!(
+                    "the cluster's ConfigMaps may keep the new settings: {error:#}"
+                ));
+            }
             before.save(&Machine)?;
             crate::commands::upgrade::roll_back(layout)
                 .await
@@ -80,6 +93,13 @@ pub(super) async fn run(
         files::write_public(&dir.join(INSTALLED), "")?;
     }
     Ok(())
+}
+
+/// For a rollback after the new kubeadm's commit, which has removed its own record of the upload.
+fn save_upload_undo(old: &Settings, stored: Documents) -> anyhow::Result<()> {
+    let mut new = Settings::load(&old.layout)?.context("this node's record is missing")?;
+    new.cluster = local_settings::shared(&new)?;
+    UploadUndo::new(stored, old, &new)?.save(&Machine, &old.layout)
 }
 
 /// Nothing reads the download before its checksum matches the signed one.
@@ -123,7 +143,10 @@ async fn switch(settings: &Settings, action: &Upgrade, release: &Path, scratch: 
         command.arg("--config").arg(config);
     }
     run_kubeadm(&mut command, &scratch.join("cause.json"))?;
-    // A node without a working agent could take no further order.
+    if release == settings.bin_dir {
+        return Ok(());
+    }
+    // A node without a working agent could take no further order, and the gate of 0.5 does not try the agent.
     Gate::confirm_running(settings, units::AGENT).await
 }
 

@@ -1,6 +1,7 @@
 //! The health gate of an upgrade: a restarted unit must come up, do its job, and stay up. What the status found
 //! healthy before must be so again, and the node must be as able to take and run pods as it was.
 
+mod endpoint;
 mod lead;
 
 use std::time::{Duration, Instant};
@@ -51,6 +52,9 @@ pub struct Gate<'a> {
     served_kubelet: bool,
     /// The units that must lead during the trial.
     leaders: Vec<&'static str>,
+    /// Where only the new settings promise the API.
+    new_addresses: Vec<String>,
+    replaces_virtual_ip: bool,
 }
 
 impl<'a> Gate<'a> {
@@ -64,6 +68,8 @@ impl<'a> Gate<'a> {
             baseline: None,
             served_kubelet: false,
             leaders: Vec::new(),
+            new_addresses: Vec::new(),
+            replaces_virtual_ip: false,
         }
     }
 
@@ -92,6 +98,20 @@ impl<'a> Gate<'a> {
             before,
             baseline,
             served_kubelet,
+            ..self
+        }
+    }
+
+    /// Also tries the endpoint and the virtual IP, if they differ from those of `old`.
+    pub(crate) fn with_addresses_after(self, old: &Settings) -> Self {
+        let both = old
+            .cluster
+            .keelson
+            .virtual_ip
+            .zip(self.settings.cluster.keelson.virtual_ip);
+        Self {
+            new_addresses: endpoint::new_addresses(old, self.settings),
+            replaces_virtual_ip: both.is_some_and(|(was, is)| was != is),
             ..self
         }
     }
@@ -151,6 +171,7 @@ impl<'a> Gate<'a> {
     fn had_virtual_ip(&self) -> bool {
         let endpoint = self.before.get(checks::ENDPOINT);
         self.settings.node.control_plane
+            && self.new_addresses.is_empty()
             && self.settings.cluster.keelson.virtual_ip.is_some()
             && endpoint.is_some_and(|check| check.state == State::Passed)
     }
@@ -315,6 +336,7 @@ impl<'a> Gate<'a> {
     pub async fn confirm_stable(&self) -> anyhow::Result<()> {
         let mut pods = Ok(());
         if !self.passed.is_empty() {
+            Box::pin(self.confirm_addresses()).await?;
             // The trial pod runs during the wait, so that it costs a good upgrade no time.
             pods = tokio::join!(self.confirm_pods(true), tokio::time::sleep(SETTLE)).0;
         }

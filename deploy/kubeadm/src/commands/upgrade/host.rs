@@ -10,7 +10,6 @@ use super::gate::Gate;
 use super::target::{Scope, Target};
 use crate::certificates::pki;
 use crate::commands::{init, reset};
-use crate::engine::Host;
 use crate::host::store_client::Store;
 use crate::host::{certs, plugin_link, release, services};
 use crate::io::{files, process};
@@ -20,11 +19,12 @@ use crate::model::layout::Layout;
 use crate::model::settings::Settings;
 use crate::operations::addons::{credentials, objects};
 use crate::operations::machine::Machine;
+use crate::operations::upload_undo::DocumentHost;
 use crate::operations::{api, backup, cluster, encryption, identity};
 use crate::phase::{self, Run};
 use crate::render::units::Unit;
 
-pub(crate) trait UpgradeHost: Host {
+pub(crate) trait UpgradeHost: DocumentHost {
     type Gate<'a>;
 
     /// Notes what works under the old settings.
@@ -57,6 +57,8 @@ pub(crate) trait UpgradeHost: Host {
     fn prune_releases(&self, target: &Target) -> Result<()>;
     /// Takes the SANs that the settings have lost out of the certificates.
     fn remove_dropped_names(&self, target: &Target) -> Result<()>;
+    /// Gives the certificates the SANs of the old settings again, in place of those of the tried ones.
+    fn restore_names(&self, tried: &Settings, old: &Settings) -> Result<()>;
     fn server_of(&self, kubeconfig: &Path) -> Result<String>;
     /// The name of a process's program, if its file has been overwritten or removed.
     fn replaced_program(&self, pid: u32) -> Option<String>;
@@ -70,6 +72,7 @@ impl UpgradeHost for Machine {
 
     async fn open_gate<'a>(&self, target: &'a Target, limit: Duration) -> Self::Gate<'a> {
         let gate = Gate::new(&target.new, limit).with_checks_under(&target.old).await;
+        let gate = gate.with_addresses_after(&target.old);
         if matches!(target.scope, Scope::Cluster | Scope::Local) {
             gate.leading_after(&target.old)
         } else {
@@ -189,6 +192,16 @@ impl UpgradeHost for Machine {
 
     fn remove_dropped_names(&self, target: &Target) -> Result<()> {
         certs::remove_dropped_names(&target.old, &target.new)
+    }
+
+    fn restore_names(&self, tried: &Settings, old: &Settings) -> Result<()> {
+        if !old.node.control_plane || old.node.external_ca {
+            return Ok(());
+        }
+        certs::remove_dropped_names(tried, old)?;
+        pki::leaves(old)?
+            .iter()
+            .try_for_each(|leaf| certs::add_missing_names(old, leaf))
     }
 
     fn server_of(&self, kubeconfig: &Path) -> Result<String> {

@@ -1,4 +1,7 @@
 //! The plan and the steps of a node's upgrade.
+//!
+//! Everything that changes how the node or the cluster works comes before the commit, and has an undo. The previous
+//! release reads the journal when it rolls an order back, so a new effect joins an existing [`Step`].
 
 use std::fmt;
 use std::time::Duration;
@@ -11,8 +14,9 @@ use super::snapshot::Snapshot;
 use super::target::{OutdatedUnits, Scope, Target};
 use crate::engine::{Journal, Plan, Procedure, Resume};
 use crate::model::layout::Layout;
-use crate::model::settings::AddressLost;
-use crate::render::units;
+use crate::model::settings::{AddressLost, Settings};
+use crate::operations::upload_undo::{self, UploadUndo};
+use crate::render::{dns_pods, units};
 
 pub(crate) struct Upgrade<'a, H: UpgradeHost> {
     layout: &'a Layout,
@@ -54,7 +58,7 @@ impl fmt::Display for Step {
             Self::RestartFullStore => write!(f, "restart kube-store with the new quota"),
             Self::ConfirmStable => write!(f, "check that the node stays healthy"),
             Self::Upload => write!(f, "upload the cluster's configuration"),
-            Self::Commit => write!(f, "record the new settings; after this there is no rollback"),
+            Self::Commit => write!(f, "keep the new settings; after this there is no rollback"),
             Self::CompleteLayout => write!(f, "create missing directories and links"),
             Self::Remove(unit) => write!(f, "remove {unit}"),
             Self::PruneReleases => write!(f, "delete all releases but this one and the previous one"),
@@ -118,11 +122,53 @@ impl<'a, H: UpgradeHost> Upgrade<'a, H> {
         let unit = self.outdated.restart.iter().find(|unit| unit.name == name);
         let unit = unit.with_context(|| format!("this node has no unit {name}"))?;
         host.install(&self.target()?.new, unit)?;
+        if unit.name == units::AGENT {
+            // The agent takes its settings from the node's record.
+            self.record(host)?;
+            host.remove_dropped_names(self.target()?)?;
+        }
         let (name, target) = (unit.name, self.target()?);
         if target.scope == Scope::Local && host.restart_if_cut_off(&target.new, name).await? {
             return Ok(());
         }
         host.restart(self.gate()?, name).await
+    }
+
+    fn record(&self, host: &H) -> Result<()> {
+        let target = self.target()?;
+        super::local::save(host, target)?;
+        host.save_settings(&target.new)
+    }
+
+    async fn prepare(&mut self, host: &H) -> Result<()> {
+        let target = self.target()?;
+        if target.scope == Scope::Cluster {
+            let stored = host.read_documents(&target.old).await?;
+            UploadUndo::new(stored, &target.old, &target.shared()?)?.save(host, self.layout)?;
+        }
+        host.prepare_upgrade(target, &self.outdated.restart).await?;
+        self.gate = Some(host.open_gate(target, self.limit).await);
+        host.retarget_kubeconfigs(&target.new)
+    }
+
+    /// Only the node's own files must return at once. The agent finishes what needs the API.
+    async fn restore(&self, host: &H) -> Result<()> {
+        let Some(snapshot) = Snapshot::load(host, self.layout)? else {
+            return Ok(());
+        };
+        let old = snapshot.settings();
+        let recorded = || serde_json::from_str::<Settings>(&host.read(&self.layout.record()).ok()?).ok();
+        let tried = self.target.map(|target| target.new.clone()).or_else(recorded);
+        if let Err(error) = host.restore_names(tried.as_ref().unwrap_or(old), old) {
+            host.warn(format!("{error:#}"));
+        }
+        snapshot.restore(host, self.waits).await?;
+        if self.waits
+            && let Err(error) = Box::pin(upload_undo::undo(host, old)).await
+        {
+            host.warn(format!("{error:#}; keelson-agent on this node tries again"));
+        }
+        Ok(())
     }
 }
 
@@ -165,18 +211,22 @@ impl<H: UpgradeHost> Procedure<H> for Upgrade<'_, H> {
         for unit in outdated.restart.iter().filter(|unit| unit.name != units::AGENT) {
             plan.then(Step::Restart(unit.name.to_owned()));
         }
+        plan.then(Step::CompleteLayout);
+        plan.then(Step::Restart(units::AGENT.to_owned()));
         plan.then(Step::ConfirmStable);
         if target.scope == Scope::Cluster {
             plan.then(Step::Upload);
+            // The DNS pods follow the ConfigMaps.
+            if dns_pods::apply_to(&target.new.cluster) && !target.changes.is_empty() {
+                plan.then(Step::ConfirmStable);
+            }
         }
-        plan.then(Step::Commit);
-        plan.point_of_no_return();
-        plan.then(Step::CompleteLayout);
+        // The gate does not judge a removal, because the operator may install the add-on's replacement afterwards.
         for name in &outdated.remove {
             plan.then(Step::Remove((*name).to_owned()));
         }
-        // The agent comes last: its report tells the control plane that this node is upgraded.
-        plan.then(Step::Restart(units::AGENT.to_owned()));
+        plan.then(Step::Commit);
+        plan.point_of_no_return();
         if target.old.bin_dir != target.new.bin_dir {
             plan.then(Step::PruneReleases);
         }
@@ -187,16 +237,8 @@ impl<H: UpgradeHost> Procedure<H> for Upgrade<'_, H> {
         match step {
             Step::BackUp => self.back_up(host),
             Step::SaveSnapshot => Snapshot::capture(host, &self.target()?.old)?.save(host),
-            Step::RestoreSnapshot => match Snapshot::load(host, self.layout)? {
-                Some(snapshot) => snapshot.restore(host, self.waits).await,
-                None => Ok(()),
-            },
-            Step::Prepare => {
-                let target = self.target()?;
-                host.prepare_upgrade(target, &self.outdated.restart).await?;
-                self.gate = Some(host.open_gate(target, self.limit).await);
-                host.retarget_kubeconfigs(&target.new)
-            }
+            Step::RestoreSnapshot => self.restore(host).await,
+            Step::Prepare => self.prepare(host).await,
             Step::Restart(name) => self.restart(host, name).await,
             Step::RestartFullStore => {
                 let restarted = host.restart_full_store(&self.target()?.new, self.limit).await;
@@ -205,11 +247,12 @@ impl<H: UpgradeHost> Procedure<H> for Upgrade<'_, H> {
             Step::ConfirmStable => host.confirm_stable(self.gate()?).await,
             Step::Upload => host.upload_cluster(&self.target()?.shared()?).await,
             Step::Commit => {
-                // Only the old record still tells which names were dropped.
-                host.remove_dropped_names(self.target()?)?;
-                super::local::save(host, self.target()?)?;
-                host.save_settings(&self.target()?.new)?;
-                host.remove(&self.layout.rollback())
+                // The upload has removed the list of local settings.
+                self.record(host)?;
+                host.remove(&self.layout.rollback())?;
+                // The upgrade has succeeded even if this fails. The agent then removes the file.
+                _ = host.remove(&upload_undo::path(self.layout));
+                Ok(())
             }
             Step::CompleteLayout => host.complete_layout(&self.target()?.new),
             Step::Remove(name) => {

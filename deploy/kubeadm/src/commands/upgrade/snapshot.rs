@@ -43,6 +43,11 @@ impl Snapshot {
         })
     }
 
+    /// The node's settings before the upgrade.
+    pub(super) fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
     pub(crate) fn save(&self, host: &impl UpgradeHost) -> Result<()> {
         host.write_secret(&self.settings.layout.rollback(), &serde_json::to_string(self)?)
     }
@@ -109,6 +114,9 @@ impl Snapshot {
             match text {
                 Some(text) if *path == layout.record() || *path == local_settings::path(layout) => {
                     host.write_secret(path, text)?
+                }
+                Some(text) if *path == firewall::admitted_file(layout) => {
+                    firewall::restore_admitted(host, layout, text)?;
                 }
                 Some(text) => host.write_config(settings, path, text)?,
                 None => host.remove(path)?,

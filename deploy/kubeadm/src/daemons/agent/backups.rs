@@ -9,6 +9,8 @@ use crate::io::text::describe;
 use crate::model::settings::Settings;
 use crate::operations::backup::{self, remote, target};
 
+/// An interrupted upgrade may stay unfinished for days, and must not stop the backups.
+const UPGRADE_WAIT_MAX: Duration = Duration::from_secs(1800);
 const UPLOAD_RETRY_MIN: Duration = Duration::from_secs(5);
 const UPLOAD_RETRY_MAX: Duration = Duration::from_secs(900);
 
@@ -27,6 +29,8 @@ pub(super) fn check_interval(settings: &Settings) -> Option<Duration> {
 }
 
 pub(super) async fn take(run: &Run) -> anyhow::Result<()> {
+    // Settings on trial must not prune backups.
+    _ = timeout(UPGRADE_WAIT_MAX, run.until_upgrade_ends()).await;
     while let Some((interval, pause)) = backup::interval(&run.settings).zip(check_interval(&run.settings)) {
         let own = run.settings.clone();
         let (taken, is_new) = tokio::task::spawn_blocking(move || {

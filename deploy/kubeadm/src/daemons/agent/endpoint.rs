@@ -17,6 +17,8 @@ const PAUSE: Duration = Duration::from_secs(5);
 pub(super) async fn run(run: &Run) -> anyhow::Result<()> {
     let checks = &run.findings.checks;
     loop {
+        // The cluster names its old endpoint while a new one is on trial.
+        run.until_upgrade_ends().await;
         if checks.has_endpoint_failed() {
             let outcome = tokio::time::timeout(ATTEMPT_LIMIT, follow(run)).await;
             outcome.context(ShownElsewhere)?.context(ShownElsewhere)?;

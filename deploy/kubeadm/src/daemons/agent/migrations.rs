@@ -13,6 +13,7 @@ use crate::operations::{legacy, policies, rights, seals, versions};
 async fn migrate(run: &Run, step: impl AsyncFn() -> anyhow::Result<()>) -> anyhow::Result<()> {
     let mut progress = run.nodes().objects.follow();
     loop {
+        run.until_upgrade_ends().await;
         let lists = progress.borrow().lists_done.max(1);
         step().await?;
         run.wait_for(progress.wait_for(|now| now.lists_done > lists))
@@ -53,6 +54,7 @@ pub(super) async fn complete_minor_upgrade(run: &Run) -> anyhow::Result<()> {
         if !found.as_ref().is_some_and(versions::is_outdated) {
             return Ok(());
         }
+        run.until_upgrade_ends().await;
         run.lasting(versions::wait_for_all_nodes(client)).await?;
         // The version comes last, so that an interruption repeats this.
         for addon in selection::fetch(client).await?.unwrap_or_default() {

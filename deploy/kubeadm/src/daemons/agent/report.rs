@@ -88,13 +88,18 @@ async fn publish(agent: &Agent, mut latest: watch::Receiver<Option<Node>>) -> an
         };
         let mut current = status::local::measure(settings).await?;
         findings.add_to(&mut current);
+        let is_upgrading = agent.is_upgrading();
+        // The control plane takes a new version to mean that the node cannot return to the old one.
+        if let Some(earlier) = published.as_ref().filter(|_| is_upgrading) {
+            current.report.version.clone_from(&earlier.report.version);
+        }
         let current = current.sanitized();
         let down = current
             .report
             .components
             .values()
             .any(|health| *health != Health::Healthy);
-        interval = if down {
+        interval = if down || is_upgrading {
             REPORT_INTERVAL_DOWN
         } else {
             REPORT_INTERVAL

@@ -3,6 +3,7 @@
 use std::cell::{OnceCell, RefCell};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
 use keelson_base::Shutdown;
@@ -17,6 +18,9 @@ use super::findings::Findings;
 use crate::model::addons::optional::Optional;
 use crate::model::holds;
 use crate::model::settings::Settings;
+
+/// How often a duty that waits for the end of an upgrade looks for it.
+const UPGRADE_RECHECK: Duration = Duration::from_secs(1);
 
 pub(super) struct Agent {
     pub(super) client: Client,
@@ -57,6 +61,18 @@ impl Agent {
             leaving: TaskTracker::new(),
             nodes: OnceCell::new(),
             next_hold_change: RefCell::default(),
+        }
+    }
+
+    /// Whether the node may still be rolled back. The agent's release and settings may then be on trial.
+    pub(super) fn is_upgrading(&self) -> bool {
+        self.settings.layout.rollback().exists()
+    }
+
+    /// For work that a rollback could not undo, or that would hide a fault from the health gate.
+    pub(super) async fn until_upgrade_ends(&self) {
+        while self.is_upgrading() {
+            tokio::time::sleep(UPGRADE_RECHECK).await;
         }
     }
 

@@ -6,7 +6,7 @@ use super::duty::{Duty, Patience, Run};
 use super::{
     access, addon_units, backups, certificates, checks, control_nodes, departures, dns, endpoint, firewall,
     images, keys, lost_endpoints, manifests, migrations, network_switch, orders, owned, packages, registries,
-    report, sandboxes, signer, virtual_ip,
+    report, sandboxes, signer, upload_undo, virtual_ip,
 };
 use crate::host;
 use crate::model::service_manager::ServiceManager;
@@ -142,6 +142,7 @@ fn of_the_cluster(settings: &Settings) -> Vec<Duty> {
         of_objects(Duty::new("control node list", owned::complete_control_nodes)),
         // Without members, a deleted Node does not tell whether its machine is gone.
         of_objects(Duty::new("departed control nodes", departures::run)).only_if(settings.has_store()),
+        Duty::new("unfinished rollback", upload_undo::run).retried_after(seconds(3)),
         Duty::new("DNS pods", dns::update_pods)
             .held_by(holds::DNS_PODS)
             .patience(Patience::Short),
