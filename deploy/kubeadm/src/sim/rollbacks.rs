@@ -125,7 +125,7 @@ const ENDPOINT: Edit = [
     "/config/controlPlaneEndpoint",
 ];
 
-fn start_with(edit: Edit, control_nodes: usize) -> (World, Command) {
+fn start_with(edit: Edit, control_nodes: u8) -> (World, Command) {
     let mut world = Starts::default().get(Kind::Plain, control_nodes);
     world.write_edit(0, edit);
     (world, Command::Upgrade(Scope::Cluster, Some(edit)))

@@ -225,6 +225,10 @@ impl<H: UpgradeHost> Procedure<H> for Upgrade<'_, H> {
         for name in &outdated.remove {
             plan.then(Step::Remove((*name).to_owned()));
         }
+        if !outdated.remove.is_empty() {
+            // The agent would otherwise report the checks that passed with the removed add-on as failed.
+            plan.then(Step::Restart(units::AGENT.to_owned()));
+        }
         plan.then(Step::Commit);
         plan.point_of_no_return();
         if target.old.bin_dir != target.new.bin_dir {
