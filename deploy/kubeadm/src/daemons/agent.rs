@@ -32,6 +32,7 @@ mod state;
 mod table;
 mod upload_undo;
 mod virtual_ip;
+mod visits;
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -2,10 +2,13 @@
 //!
 //! The rules are those of the status. Only what worked before counts, since the change may be the cure for the rest.
 
+mod application;
 pub(crate) mod delegated;
+pub(crate) mod readiness;
 mod status_rows;
 pub(crate) mod status_trials;
 mod trial_pod;
+pub(crate) mod visit;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -18,6 +21,8 @@ use kube::{Api, Client, ResourceExt};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
+use self::application::Findings;
+pub(crate) use self::status_rows::ClusterRows;
 use self::status_rows::Rows;
 pub(crate) use self::trial_pod::PAUSE_IMAGE;
 use self::trial_pod::TrialPod;
@@ -82,6 +87,12 @@ pub(crate) struct Baseline {
     /// The UIDs of the pods that served steadily.
     steady: BTreeSet<String>,
     trial: Option<Trial>,
+    /// What the trial pod could do as an application.
+    #[serde(default)]
+    findings: Findings,
+    /// The container runtime's socket, if the baseline is of the node that has measured it.
+    #[serde(default)]
+    runtime: Option<String>,
     status: Option<Rows>,
 }
 
@@ -101,16 +112,24 @@ impl Baseline {
         let mut baseline = Self::of(&node, &pods, Timestamp::now());
         if baseline.was_ready {
             baseline.status = Rows::measure(client, own, name).await;
+            baseline.runtime = visit::local_runtime(own, name);
             let tried = if is_admin {
                 let image = trial_pod::image_for(&node, own).await;
-                let tried = trial_pod::try_once(client, name, &image, FIRST_POD_LIMIT).await;
-                tried.map(|()| Trial::Own { image })
+                let tried = Box::pin(trial_pod::try_once(client, own, name, &image, FIRST_POD_LIMIT)).await;
+                tried.map(|findings| (Trial::Own { image }, findings))
             } else {
                 let tried = Box::pin(delegated::try_once(client, name)).await;
-                tried.map(|()| Trial::Delegated)
+                tried.map(|findings| (Trial::Delegated, findings))
             };
             match tried {
-                Ok(trial) => baseline.trial = Some(trial),
+                Ok((trial, findings)) => {
+                    if let Some(failure) = findings.failure(|_| true) {
+                        warn(format!(
+                            "the health gate ignores what fails on {name} already: {failure}"
+                        ));
+                    }
+                    (baseline.trial, baseline.findings) = (Some(trial), findings);
+                }
                 Err(error) => warn(format!(
                     "the health gate does without a trial pod on {name}, where it fails already: {}",
                     describe(&error)
@@ -128,6 +147,8 @@ impl Baseline {
             problems: conditions::problems(node),
             steady: steady.filter_map(ResourceExt::uid).collect(),
             trial: None,
+            findings: Findings::default(),
+            runtime: None,
             status: None,
         }
     }
@@ -144,7 +165,10 @@ impl Baseline {
         tries_pod: bool,
     ) -> anyhow::Result<()> {
         let (mut pod, mut request) = match self.trial.as_ref().filter(|_| tries_pod) {
-            Some(Trial::Own { image }) => (Some(TrialPod::new(client, &self.name, image)), None),
+            Some(Trial::Own { image }) => (
+                Some(TrialPod::new(client, &self.name, image, self.runtime.clone())),
+                None,
+            ),
             Some(Trial::Delegated) => (None, Some(delegated::Request::default())),
             None => (None, None),
         };
@@ -204,8 +228,11 @@ impl Baseline {
         let (node, pods) = read(client, &self.name).await?;
         self.compare(&node, &pods)?;
         let tried = match (pod, request) {
-            (Some(pod), _) => pod.advance().await,
-            (None, Some(request)) => request.advance(client, &node).await,
+            (Some(pod), _) => match pod.advance().await {
+                Ok(()) => pod.visit().await.require_as_good_as(&self.findings),
+                Err(error) => Err(error),
+            },
+            (None, Some(request)) => request.advance(client, &node, &self.findings).await.map(drop),
             (None, None) => Ok(()),
         };
         tried.context(TrialFailed)

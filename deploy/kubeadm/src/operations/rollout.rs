@@ -3,6 +3,7 @@
 pub(crate) mod abandon;
 pub(crate) mod adoption;
 pub(crate) mod batch;
+mod ending;
 mod lease;
 pub(crate) mod maintenance;
 pub(crate) mod members;

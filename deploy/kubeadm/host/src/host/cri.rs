@@ -95,6 +95,53 @@ pub async fn ready_sandboxes(socket: &str) -> anyhow::Result<Vec<pb::PodSandbox>
     Ok(sandboxes)
 }
 
+/// The OCI specifications of a running pod's sandbox and of its first container. Null if the runtime shows none.
+pub async fn specifications(
+    socket: &str,
+    namespace: &str,
+    uid: &str,
+) -> anyhow::Result<[serde_json::Value; 2]> {
+    let ask = async {
+        let is_wanted = |pod: &pb::PodSandboxMetadata| pod.uid == uid && pod.namespace == namespace;
+        let mut sandboxes = ready_sandboxes(socket).await?.into_iter();
+        let sandbox = sandboxes.find(|sandbox| sandbox.metadata.as_ref().is_some_and(is_wanted));
+        let pod_sandbox_id = sandbox.context("the runtime does not have the pod")?.id;
+        let mut runtime = connect(socket.trim_start_matches("unix://").into()).await?;
+        let filter = Some(pb::ContainerFilter {
+            pod_sandbox_id: pod_sandbox_id.clone(),
+            ..Default::default()
+        });
+        let listed = runtime
+            .list_containers(pb::ListContainersRequest { filter })
+            .await?;
+        let container = listed.into_inner().containers.into_iter().next();
+        let (container_id, verbose) = (container.context("the pod has no container")?.id, true);
+        let sandbox = runtime
+            .pod_sandbox_status(pb::PodSandboxStatusRequest {
+                pod_sandbox_id,
+                verbose,
+            })
+            .await?;
+        let container = runtime
+            .container_status(pb::ContainerStatusRequest {
+                container_id,
+                verbose,
+            })
+            .await?;
+        anyhow::Ok(
+            [sandbox.into_inner().info, container.into_inner().info].map(|info| {
+                let parsed = info
+                    .get("info")
+                    .and_then(|text| serde_json::from_str::<serde_json::Value>(text).ok());
+                parsed.unwrap_or_default()["runtimeSpec"].clone()
+            }),
+        )
+    };
+    tokio::time::timeout(STATUS_LIMIT, ask)
+        .await
+        .context("the container runtime does not respond")?
+}
+
 /// The runtime's own details in its verbose status.
 pub async fn status_info(socket: &str) -> anyhow::Result<std::collections::BTreeMap<String, String>> {
     let ask = async {

@@ -2,6 +2,7 @@
 //! healthy before must be so again, and the node must be as able to take and run pods as it was.
 
 mod endpoint;
+mod lasting;
 mod lead;
 
 use std::time::{Duration, Instant};
@@ -55,6 +56,7 @@ pub struct Gate<'a> {
     /// Where only the new settings promise the API.
     new_addresses: Vec<String>,
     replaces_virtual_ip: bool,
+    watch: Option<lasting::Watch>,
 }
 
 impl<'a> Gate<'a> {
@@ -70,6 +72,7 @@ impl<'a> Gate<'a> {
             leaders: Vec::new(),
             new_addresses: Vec::new(),
             replaces_virtual_ip: false,
+            watch: None,
         }
     }
 
@@ -340,6 +343,14 @@ impl<'a> Gate<'a> {
             // The trial pod runs during the wait, so that it costs a good upgrade no time.
             pods = tokio::join!(self.confirm_pods(true), tokio::time::sleep(SETTLE)).0;
         }
+        self.require_same_processes()?;
+        pods?;
+        self.confirm_checks().await?;
+        Box::pin(self.confirm_nodes()).await?;
+        self.require_same_processes()
+    }
+
+    fn require_same_processes(&self) -> anyhow::Result<()> {
         for (unit, pid) in &self.passed {
             ensure!(
                 self.pid(unit)? == Some(*pid),
@@ -347,8 +358,7 @@ impl<'a> Gate<'a> {
                 self.settings.log_of(unit)
             );
         }
-        pods?;
-        self.confirm_checks().await
+        Ok(())
     }
 }
 

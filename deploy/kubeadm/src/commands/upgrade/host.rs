@@ -72,8 +72,12 @@ impl UpgradeHost for Machine {
 
     async fn open_gate<'a>(&self, target: &'a Target, limit: Duration) -> Self::Gate<'a> {
         let gate = Gate::new(&target.new, limit).with_checks_under(&target.old).await;
-        let gate = gate.with_addresses_after(&target.old);
-        if matches!(target.scope, Scope::Cluster | Scope::Local) {
+        let mut gate = gate.with_addresses_after(&target.old);
+        let is_first = matches!(target.scope, Scope::Cluster | Scope::Local);
+        if is_first && target.old.node.control_plane && !target.changes.is_empty() {
+            gate = Box::pin(gate.watching_nodes_after(&target.old)).await;
+        }
+        if is_first {
             gate.leading_after(&target.old)
         } else {
             gate

@@ -13,6 +13,7 @@ use super::duty::Run;
 use super::state::Agent;
 use crate::model::orders;
 use crate::model::settings::Settings;
+use crate::operations::fitness::visit;
 use crate::operations::status::heartbeat::{self, Heartbeat};
 use crate::operations::status::{self, Health, Published, REPORT_LIFETIME};
 
@@ -29,7 +30,7 @@ pub(super) async fn run(run: &Run) -> anyhow::Result<()> {
 async fn keep_published(agent: &Agent) -> anyhow::Result<()> {
     let (sender, latest) = watch::channel(None);
     tokio::select! {
-        ended = follow_node(&agent.client, &agent.settings.node.name, &sender, &agent.order) => ended,
+        ended = follow_node(agent, &sender) => ended,
         ended = publish(agent, latest) => ended,
     }
 }
@@ -53,18 +54,15 @@ pub(super) async fn withdraw(client: &Client, settings: &Settings) -> anyhow::Re
 }
 
 /// Keeps only the latest version. Each superseded one would look like an outdated report, and cause another write.
-async fn follow_node(
-    client: &Client,
-    name: &str,
-    latest: &watch::Sender<Option<Node>>,
-    inbox: &watch::Sender<Option<String>>,
-) -> anyhow::Result<()> {
-    let mut versions = watch_object(Api::<Node>::all(client.clone()), name);
+async fn follow_node(agent: &Agent, latest: &watch::Sender<Option<Node>>) -> anyhow::Result<()> {
+    let mut versions = watch_object(Api::<Node>::all(agent.client.clone()), &agent.settings.node.name);
     while let Some(version) = versions.try_next().await? {
         if let Some(node) = &version {
-            let order = node.annotations().get(orders::ANNOTATION);
-            if inbox.borrow().as_ref() != order {
-                inbox.send_replace(order.cloned());
+            for (key, inbox) in [(orders::ANNOTATION, &agent.order), (visit::REQUEST, &agent.visit)] {
+                let text = node.annotations().get(key);
+                if inbox.borrow().as_ref() != text {
+                    inbox.send_replace(text.cloned());
+                }
             }
         }
         latest.send_replace(version);

@@ -28,6 +28,8 @@ pub(super) struct Agent {
     pub(super) findings: Findings,
     /// The order annotation of this node's Node.
     pub(super) order: watch::Sender<Option<String>>,
+    /// The annotation that asks this node to act as a trial pod's application.
+    pub(super) visit: watch::Sender<Option<String>>,
     /// The add-ons that are enabled for this node, once the API has named them.
     pub(super) enabled_addons: watch::Sender<Option<Vec<Optional>>>,
     /// The certificates that were replaced before the agent had a client.
@@ -54,6 +56,7 @@ impl Agent {
             settings,
             findings: Findings::default(),
             order: watch::Sender::default(),
+            visit: watch::Sender::default(),
             enabled_addons: watch::Sender::default(),
             replaced_certificates,
             upload_due: Notify::new(),

@@ -6,7 +6,7 @@ use super::duty::{Duty, Patience, Run};
 use super::{
     access, addon_units, backups, certificates, checks, control_nodes, departures, dns, endpoint, firewall,
     images, keys, lost_endpoints, manifests, migrations, network_switch, orders, owned, packages, registries,
-    report, sandboxes, signer, upload_undo, virtual_ip,
+    report, sandboxes, signer, upload_undo, virtual_ip, visits,
 };
 use crate::host;
 use crate::model::service_manager::ServiceManager;
@@ -43,6 +43,7 @@ fn of_the_status() -> Vec<Duty> {
         Duty::new("holds", super::holds::run).patience(Patience::Short),
         Duty::new("status report", report::run),
         Duty::new("status checks", checks::measure),
+        Duty::new("trial visits", visits::run),
         Duty::new("agent metrics", checks::serve_metrics).retried_after(seconds(5)),
         Duty::new("ingress certificates", checks::read_ingress_certificates).retried_after(RETRY_DELAY_MAX),
         Duty::new("certificate events", certificates::report_replaced),

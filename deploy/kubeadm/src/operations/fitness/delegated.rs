@@ -1,7 +1,7 @@
 //! A worker's trial pod, which a control node's agent runs, because a worker may not create pods.
 //!
 //! The worker labels its own Node. The agent that removes the label runs the trial, and answers in an annotation.
-//! So a worker gains only a short-lived pause pod on itself, which has no credentials or volumes.
+//! So a worker gains only a short-lived pause pod on itself, whose token has no rights.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -18,7 +18,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::{FIRST_POD_LIMIT, MESSAGE_BYTES_MAX, RECHECK, ROUND_LIMIT, trial_pod};
+use super::application::Findings;
+use super::{FIRST_POD_LIMIT, MESSAGE_BYTES_MAX, RECHECK, ROUND_LIMIT, trial_pod, visit};
 use crate::io::text::{describe, printable};
 use crate::model::settings::Settings;
 use crate::operations::status::conditions::Unreached;
@@ -28,7 +29,7 @@ const KEY: &str = "keelson.io/trial";
 /// How long a request may lie untaken. The agents of earlier releases take none.
 const TAKE_LIMIT: Duration = Duration::from_secs(15);
 /// How long the answer may take. Its agent may have stopped.
-const ANSWER_LIMIT: Duration = Duration::from_secs(50);
+const ANSWER_LIMIT: Duration = Duration::from_secs(50 + visit::LIMIT.as_secs());
 /// An agent runs at most this many trials at once, and one for each node. It is the largest `--batch-size`.
 const TRIALS_MAX: usize = 100;
 /// It limits the rate at which a node can have pods created.
@@ -38,12 +39,15 @@ const PAUSE: Duration = Duration::from_secs(1);
 struct Answer {
     id: String,
     failure: Option<String>,
+    /// The agents of 0.5 send none.
+    #[serde(default)]
+    findings: Findings,
 }
 
 #[derive(Debug, PartialEq)]
 enum Progress {
     Waiting,
-    Passed,
+    Passed(Findings),
     Failed(String),
 }
 
@@ -56,11 +60,19 @@ pub(super) struct Request {
 }
 
 impl Request {
-    /// Asks if no request is open. Succeeds once `node` shows that a trial has passed.
-    pub(super) async fn advance(&mut self, client: &Client, node: &Node) -> anyhow::Result<()> {
+    /// Asks if no request is open. Succeeds once `node` shows a trial that went as well as the one `before`.
+    pub(super) async fn advance(
+        &mut self,
+        client: &Client,
+        node: &Node,
+        before: &Findings,
+    ) -> anyhow::Result<Findings> {
         match self.open.clone() {
             Some((id, since)) => match progress(node, &id, since.elapsed()) {
-                Progress::Passed => return Ok(()),
+                Progress::Passed(findings) => match findings.require_as_good_as(before) {
+                    Ok(()) => return Ok(findings),
+                    Err(error) => (self.open, self.last_failure) = (None, Some(describe(&error))),
+                },
                 Progress::Failed(cause) => (self.open, self.last_failure) = (None, Some(cause)),
                 Progress::Waiting => {}
             },
@@ -85,12 +97,12 @@ impl Request {
 }
 
 /// Asks for one trial, and waits for its outcome.
-pub(super) async fn try_once(client: &Client, name: &str) -> anyhow::Result<()> {
+pub(super) async fn try_once(client: &Client, name: &str) -> anyhow::Result<Findings> {
     let (nodes, mut request) = (Api::<Node>::all(client.clone()), Request::default());
     let work = async {
         loop {
             let node = nodes.get(name).await?;
-            let outcome = request.advance(client, &node).await;
+            let outcome = request.advance(client, &node, &Findings::default()).await;
             if outcome.is_ok() || request.open.is_none() {
                 return outcome;
             }
@@ -106,7 +118,9 @@ fn progress(node: &Node, id: &str, waited: Duration) -> Progress {
     let text = node.annotations().get(KEY);
     let answer = text.and_then(|text| serde_json::from_str::<Answer>(text).ok());
     if let Some(answer) = answer.filter(|answer| answer.id == id) {
-        return answer.failure.map_or(Progress::Passed, Progress::Failed);
+        return answer
+            .failure
+            .map_or(Progress::Passed(answer.findings), Progress::Failed);
     }
     let is_untaken = node.labels().contains_key(KEY);
     if waited < if is_untaken { TAKE_LIMIT } else { ANSWER_LIMIT } {
@@ -149,7 +163,8 @@ async fn answer(client: &Client, own: &Settings, node: &Node) -> anyhow::Result<
     let take = json!({"resourceVersion": node.resource_version(), "labels": {KEY: null}});
     patch(client, &name, take).await?;
     let image = trial_pod::image_for(node, own).await;
-    let outcome = Box::pin(trial_pod::try_once(client, &name, &image, FIRST_POD_LIMIT)).await;
+    let outcome = Box::pin(trial_pod::try_once(client, own, &name, &image, FIRST_POD_LIMIT)).await;
+    let findings = outcome.as_ref().ok().cloned().unwrap_or_default();
     let failure = outcome.err().map(|error| {
         tracing::warn!(
             node = name,
@@ -158,7 +173,11 @@ async fn answer(client: &Client, own: &Settings, node: &Node) -> anyhow::Result<
         );
         failure_for_the_worker(error)
     });
-    let text = serde_json::to_string(&Answer { id, failure })?;
+    let text = serde_json::to_string(&Answer {
+        id,
+        failure,
+        findings,
+    })?;
     patch(client, &name, json!({"annotations": {KEY: text}})).await
 }
 
@@ -193,7 +212,7 @@ mod tests {
     fn takes_only_the_answer_to_its_own_request() {
         let answered =
             |text: &str| progress(&node(&json!({"annotations": {KEY: text}})), "b", Duration::ZERO);
-        assert_eq!(answered(r#"{"id": "b"}"#), Progress::Passed);
+        assert_eq!(answered(r#"{"id": "b"}"#), Progress::Passed(Findings::default()));
         assert_eq!(answered(r#"{"id": "a"}"#), Progress::Waiting);
         assert_eq!(answered("damaged"), Progress::Waiting);
         assert_eq!(

@@ -1,6 +1,6 @@
 //! The status of one node, as the health gate compares it: no row may be unhealthy that was not so before.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;
 use kube::Client;
@@ -35,7 +35,10 @@ impl Rows {
 
     /// None while the kubelet is unhealthy, which hides other rows. Its repair must not be blamed for them.
     fn of(seen: &Observations, name: &str) -> Option<Self> {
-        let report = Verdict::of(seen).nodes.remove(name)?.report;
+        Self::of_report(Verdict::of(seen).nodes.remove(name)?.report)
+    }
+
+    fn of_report(report: Report) -> Option<Self> {
         let is_known = report.components.get("kubelet") == Some(&Health::Healthy);
         is_known.then(|| Self(report.problems.into_keys().collect()))
     }
@@ -55,8 +58,7 @@ impl Rows {
         let counts = |row: &str| {
             // The gate runs these itself, so it need not wait for a report.
             let is_tried = row == TRIAL_ROW || row.starts_with("check/");
-            let is_external = EXTERNAL_TASKS.contains(&row.split('/').next().unwrap_or(row));
-            let is_excused = is_tried || is_external || (awaits_agent && units::optional::is_unit(row));
+            let is_excused = is_tried || is_external(row) || (awaits_agent && units::optional::is_unit(row));
             !is_excused && !self.0.contains(row)
         };
         let status = Verdict::of(seen).nodes.remove(name);
@@ -69,6 +71,37 @@ impl Rows {
             Some((row, text)) => Err(Regression::Problem(row, text).into()),
             None => Ok(()),
         }
+    }
+}
+
+fn is_external(row: &str) -> bool {
+    EXTERNAL_TASKS.contains(&row.split('/').next().unwrap_or(row))
+}
+
+/// The unhealthy rows of all nodes before a rollout. It succeeds only if the status has gained none by its end.
+#[derive(Default)]
+pub(crate) struct ClusterRows(BTreeMap<String, Rows>);
+
+impl ClusterRows {
+    pub(crate) fn of(seen: &Observations, is_watched: impl Fn(&str) -> bool) -> Self {
+        let watched = Verdict::of(seen)
+            .nodes
+            .into_iter()
+            .filter(|(name, _)| is_watched(name));
+        let rows = watched.filter_map(|(name, node)| Some((name, Rows::of_report(node.report)?)));
+        Self(rows.collect())
+    }
+
+    pub(crate) fn compare(&self, seen: &Observations) -> anyhow::Result<()> {
+        for (name, node) in Verdict::of(seen).nodes {
+            let Some(before) = self.0.get(&name) else { continue };
+            let mut problems = node.report.problems.into_iter();
+            if let Some((row, text)) = problems.find(|(row, _)| !is_external(row) && !before.0.contains(row))
+            {
+                return Err(anyhow::Error::new(Regression::Problem(row, text)).context(name));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -118,6 +151,15 @@ mod tests {
         let before = Rows(BTreeSet::new());
         before.compare(&seen("earlier", INGRESS.unit), "one").unwrap();
         before.compare(&seen(CURRENT, INGRESS.unit), "one").unwrap_err();
+    }
+
+    #[test]
+    fn rollout_fails_on_any_new_row_of_a_watched_node() {
+        let (healthy, broken) = (seen(CURRENT, "backup"), seen(CURRENT, "check/endpoint"));
+        let before = ClusterRows::of(&healthy, |_| true);
+        before.compare(&healthy).unwrap();
+        before.compare(&broken).unwrap_err();
+        ClusterRows::of(&healthy, |_| false).compare(&broken).unwrap();
     }
 
     #[test]

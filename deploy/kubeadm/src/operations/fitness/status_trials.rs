@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::{Client, ResourceExt};
 use serde_json::json;
 
+use super::application::{self, Findings};
 use super::{MESSAGE_BYTES_MAX, delegated, trial_pod};
 use crate::io::text::{describe, printable};
 use crate::model::settings::Settings;
@@ -89,16 +90,15 @@ async fn try_node(client: &Client, own: &Settings, node: &Node, limit: Duration)
     let name = node.name_any();
     let outcome = if own.node.control_plane {
         let image = trial_pod::image_for(node, own).await;
-        match Box::pin(trial_pod::try_once(client, &name, &image, limit)).await {
-            Ok(()) => Outcome::Passed,
+        match Box::pin(trial_pod::try_once(client, own, &name, &image, limit)).await {
+            Ok(findings) => judge(own, &findings),
             Err(error) => match Box::pin(trial_pod::why_impossible(client, &name, &image, &error)).await {
                 Some(why) => Outcome::Impossible(why),
                 None => Outcome::Failed(format!("a new pod does not work: {}", describe(&error))),
             },
         }
     } else {
-        Box::pin(delegated::try_once(client, &name)).await.ok()?;
-        Outcome::Passed
+        judge(own, &Box::pin(delegated::try_once(client, &name)).await.ok()?)
     };
     match &outcome {
         Outcome::Failed(cause) => record(client, &name, Some(cause.as_str())).await,
@@ -106,6 +106,18 @@ async fn try_node(client: &Client, own: &Settings, node: &Node, limit: Duration)
         _ => {}
     }
     Some(outcome)
+}
+
+/// As with the checks, an add-on that the operator has replaced may be absent, or may refuse the pod on purpose.
+fn judge(own: &Settings, findings: &Findings) -> Outcome {
+    let cluster = &own.cluster;
+    let has_own_path = !cluster.config.proxy.disabled && !cluster.keelson.network.disabled;
+    let counts = |what: &str| has_own_path && !(what == application::NAMES && cluster.config.dns.disabled);
+    match (findings.failure(counts), findings.failure(|_| true)) {
+        (Some(cause), _) => Outcome::Failed(format!("a new pod does not work: {cause}")),
+        (None, Some(cause)) => Outcome::Impossible(cause),
+        (None, None) => Outcome::Passed,
+    }
 }
 
 fn apply(seen: &mut Observations, name: &str, outcome: Outcome) {
@@ -170,6 +182,16 @@ mod tests {
             apply(&mut seen, "n1", outcome);
             assert!(Verdict::of(&seen).is_healthy());
         }
+    }
+
+    #[test]
+    fn pod_that_resolves_no_name_fails_unless_cluster_dns_is_replaced() {
+        let (mut own, mut findings) = (crate::testing::sample(), Findings::default());
+        assert!(matches!(judge(&own, &findings), Outcome::Passed));
+        findings.note(application::NAMES, Err(anyhow::anyhow!("no answer")));
+        assert!(matches!(judge(&own, &findings), Outcome::Failed(_)));
+        own.cluster.config.dns.disabled = true;
+        assert!(matches!(judge(&own, &findings), Outcome::Impossible(_)));
     }
 
     #[test]

@@ -1,20 +1,23 @@
 //! A real pod on one node: a controller creates it, the scheduler binds it, and the API server fetches its log.
 //!
 //! It belongs to a Job, so the cluster removes it even if kubeadm is interrupted. The Job also owns a Deployment,
-//! whose pod must be created but is never scheduled, so that the trial needs room for only one.
+//! whose pod must be created but is never scheduled, so that the trial needs room for only one. And it owns a
+//! Service with a node port, through which [`super::application`] reaches the pod.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use kube::api::{DeleteParams, ListParams, PostParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::{MESSAGE_BYTES_MAX, ROUND_LIMIT, phase};
+use super::application::{self, Findings, Subject};
+use super::{MESSAGE_BYTES_MAX, ROUND_LIMIT, phase, visit};
 use crate::host::cri;
 use crate::io::text::{describe, printable};
 use crate::model::settings::Settings;
@@ -24,9 +27,11 @@ use crate::operations::status::{conditions, workloads};
 /// The image in the package.
 pub(crate) const PAUSE_IMAGE: &str = "keelson.local/pause:1";
 /// It always exists. A node can get a token for its pods' service accounts, and this one's has no rights.
-const NAMESPACE: &str = "kube-node-lease";
+pub(super) const NAMESPACE: &str = "kube-node-lease";
 /// The label and scheduling gate of the Deployment's pod.
 const UNSCHEDULED: &str = "keelson.io/trial-deployment";
+/// How many running pods are searched for an imported image.
+const LISTED_MAX: u32 = 500;
 const REMOVAL_LIMIT: Duration = Duration::from_secs(10);
 const LIFETIME_S: u32 = 300;
 /// How long a failed Job stays, so that the gate can read why its pod failed.
@@ -46,22 +51,35 @@ enum Obstacle {
     Refused(String),
     #[error("the pod cannot run: {0}")]
     NoImage(String),
+    #[error(
+        "admission now forces every new pod to pull its image, but the pod {0} runs one that no registry has"
+    )]
+    ForcedPull(String),
 }
 
 impl Obstacle {
     /// Whether this pod will never run.
     fn is_final(&self) -> bool {
-        matches!(self, Self::Refused(_) | Self::NoImage(_))
+        matches!(self, Self::Refused(_) | Self::NoImage(_) | Self::ForcedPull(_))
     }
 }
 
 pub(super) struct TrialPod {
     client: Client,
+    node: String,
+    /// The container runtime's socket, if this process runs on the pod's node.
+    runtime: Option<String>,
     wanted: Value,
     /// The name of the Job, once it exists.
     job: Option<String>,
     /// The Job's Deployment, until it has been created.
     deployment: Option<Value>,
+    /// The Job's Service, until it has been created or refused.
+    service: Option<Value>,
+    /// The Service's address and node port.
+    entrance: Option<(IpAddr, u16)>,
+    /// The pod's UID, once its container runs.
+    running: Option<String>,
 }
 
 /// The runtime's sandbox image, which needs no registry. A Node lists only its largest images.
@@ -85,18 +103,23 @@ pub(super) async fn image_for(node: &Node, own: &Settings) -> String {
 /// Starts, reaches and removes one pod. It waits only for what is under way.
 pub(super) async fn try_once(
     client: &Client,
+    own: &Settings,
     node: &str,
     image: &str,
     limit: Duration,
-) -> anyhow::Result<()> {
-    let mut pod = TrialPod::new(client, node, image);
+) -> anyhow::Result<Findings> {
+    let mut pod = TrialPod::new(client, node, image, visit::local_runtime(own, node));
     let outcome = api::retry(limit, async || match pod.advance().await {
         Err(error) if is_under_way(&error) => Err(error),
         settled => Ok(settled),
     })
     .await;
+    let outcome = match outcome.and_then(|settled| settled) {
+        Ok(()) => Ok(pod.visit().await),
+        Err(error) => Err(error),
+    };
     pod.remove().await;
-    outcome?
+    outcome
 }
 
 /// Why a failed trial says nothing about its node: a policy or quota refuses it, its image has another name there, or
@@ -110,19 +133,8 @@ pub(super) async fn why_impossible(
     match error.downcast_ref::<Obstacle>() {
         Some(Obstacle::NoImage(_)) => Some(describe(error)),
         Some(Obstacle::NotCreated | Obstacle::NotDeployed) => {
-            let spec = job(node, image)["spec"]["template"]["spec"].take();
-            let pod = json!({"metadata": {"generateName": "keelson-gate-"}, "spec": spec});
-            let pod: Pod = serde_json::from_value(pod).ok()?;
-            let pods = Api::<Pod>::namespaced(client.clone(), NAMESPACE);
-            let dry_run = PostParams {
-                dry_run: true,
-                ..PostParams::default()
-            };
-            let refusal = timeout(ROUND_LIMIT, pods.create(&dry_run, &pod))
-                .await
-                .ok()?
-                .err()?;
-            let refusal = anyhow::Error::new(refusal);
+            let admitted = timeout(ROUND_LIMIT, admit(client, &job(node, image))).await;
+            let refusal = admitted.ok()?.err()?;
             is_refusal(&refusal).then(|| describe(&refusal))
         }
         _ => {
@@ -131,6 +143,18 @@ pub(super) async fn why_impossible(
             (is_by_choice || is_refusal(error)).then(|| describe(error))
         }
     }
+}
+
+/// The pod of a Job as admission leaves it, in a dry run.
+async fn admit(client: &Client, job: &Value) -> anyhow::Result<Pod> {
+    let pod = json!({"metadata": {"generateName": "keelson-gate-"}, "spec": job["spec"]["template"]["spec"]});
+    let pod: Pod = serde_json::from_value(pod)?;
+    let dry_run = PostParams {
+        dry_run: true,
+        ..PostParams::default()
+    };
+    let pods = Api::<Pod>::namespaced(client.clone(), NAMESPACE);
+    pods.create(&dry_run, &pod).await.context("create a pod")
 }
 
 fn is_refusal(error: &anyhow::Error) -> bool {
@@ -145,13 +169,36 @@ fn is_under_way(error: &anyhow::Error) -> bool {
 }
 
 impl TrialPod {
-    pub(super) fn new(client: &Client, node: &str, image: &str) -> Self {
+    pub(super) fn new(client: &Client, node: &str, image: &str, runtime: Option<String>) -> Self {
         Self {
             client: client.clone(),
+            node: node.to_owned(),
+            runtime,
             wanted: job(node, image),
             job: None,
             deployment: None,
+            service: None,
+            entrance: None,
+            running: None,
         }
+    }
+
+    /// Acts as the pod's application. Call this once [`Self::advance`] has succeeded.
+    pub(super) async fn visit(&self) -> Findings {
+        let Some(uid) = self.running.clone() else {
+            return Findings::default();
+        };
+        let subject = Subject {
+            uid,
+            service: self.entrance,
+        };
+        Box::pin(visit::run(
+            &self.client,
+            &self.node,
+            self.runtime.as_deref(),
+            &subject,
+        ))
+        .await
     }
 
     /// Creates the Job if necessary. Succeeds once its pod runs and has been reached.
@@ -177,6 +224,7 @@ impl TrialPod {
                 let created = created.context("create a Job")?;
                 let (name, uid) = (created.name_any(), created.uid().unwrap_or_default());
                 self.deployment = Some(deployment(&self.wanted, &name, &uid));
+                (self.service, self.entrance) = (Some(service(&name, &uid)), None);
                 self.job.insert(name).clone()
             }
         };
@@ -188,14 +236,17 @@ impl TrialPod {
             }
             self.deployment = None;
         }
+        self.create_service(&job).await?;
         let listed = self.pods().list(&pods_of(&job)).await?;
         let pod = listed.items.first().ok_or(Obstacle::NotCreated)?;
         if let Some(obstacle) = obstacle(pod) {
             bail!(obstacle);
         }
+        self.running = pod.uid().filter(|_| phase(pod) == "Running");
         if self.pods().list(&deployed_for(&job)).await?.items.is_empty() {
             bail!(Obstacle::NotDeployed);
         }
+        self.require_admission(awaits_forced_pull(pod)).await?;
         let path = format!(
             "/api/v1/namespaces/{NAMESPACE}/pods/{}/log?limitBytes=1",
             pod.name_any()
@@ -206,16 +257,52 @@ impl TrialPod {
         }
     }
 
+    /// The controller that has created the pod may use another API server than the one whose settings are on trial.
+    async fn require_admission(&self, must_pull: bool) -> anyhow::Result<()> {
+        let admitted = admit(&self.client, &self.wanted).await?;
+        if !must_pull && json!(admitted.spec)["containers"][0]["imagePullPolicy"] != "Always" {
+            return Ok(());
+        }
+        let running = ListParams::default()
+            .fields("status.phase=Running")
+            .limit(LISTED_MAX);
+        let others = Api::<Pod>::all(self.client.clone()).list(&running).await?;
+        match others.items.iter().find(|other| runs_imported_image(other)) {
+            Some(other) => bail!(Obstacle::ForcedPull(workloads::full_name(other))),
+            None => Ok(()),
+        }
+    }
+
+    /// If a policy or quota refuses the Service, the rest of the trial goes on.
+    async fn create_service(&mut self, name: &str) -> anyhow::Result<()> {
+        let Some(wanted) = self.service.clone() else {
+            return Ok(());
+        };
+        let wanted: Service = serde_json::from_value(wanted)?;
+        let created = match self.services().create(&PostParams::default(), &wanted).await {
+            Err(kube::Error::Api(status)) if status.code == 409 => self.services().get(name).await,
+            created => created,
+        };
+        self.entrance = match created.context("create a Service") {
+            Err(error) if is_refusal(&error) => None,
+            created => entrance_of(&created?),
+        };
+        self.service = None;
+        Ok(())
+    }
+
     /// Waits briefly until the pod is gone. What remains is left to the cluster.
     pub(super) async fn remove(&mut self) {
         let Some(job) = self.job.take() else { return };
         let (jobs, deployments, pods) = (self.jobs(), self.deployments(), self.pods());
+        let services = self.services();
         let sets = Api::<ReplicaSet>::namespaced(self.client.clone(), NAMESPACE);
         let remove = async {
             api::is_found(jobs.delete(&job, &DeleteParams::background()).await)?;
             // The garbage collector may be what the change has broken.
             let at_once = DeleteParams::background();
             api::is_found(deployments.delete(&job, &at_once).await)?;
+            api::is_found(services.delete(&job, &at_once).await)?;
             sets.delete_collection(&at_once, &deployed_for(&job)).await?;
             for selected in [pods_of(&job), deployed_for(&job)] {
                 pods.delete_collection(&DeleteParams::default(), &selected)
@@ -234,6 +321,10 @@ impl TrialPod {
     }
 
     fn deployments(&self) -> Api<Deployment> {
+        Api::namespaced(self.client.clone(), NAMESPACE)
+    }
+
+    fn services(&self) -> Api<Service> {
         Api::namespaced(self.client.clone(), NAMESPACE)
     }
 
@@ -266,6 +357,27 @@ fn deployment(job: &Value, name: &str, uid: &str) -> Value {
     })
 }
 
+fn service(name: &str, uid: &str) -> Value {
+    let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": name, "uid": uid});
+    json!({
+        "apiVersion": "v1", "kind": "Service",
+        "metadata": {"name": name, "namespace": NAMESPACE, "ownerReferences": [owner]},
+        "spec": {
+            "type": "NodePort", "selector": {"batch.kubernetes.io/job-name": name},
+            "ports": [{"port": application::PORT}],
+        },
+    })
+}
+
+fn entrance_of(service: &Service) -> Option<(IpAddr, u16)> {
+    let spec = service.spec.as_ref()?;
+    let node_port = spec.ports.as_ref()?.first()?.node_port?;
+    Some((
+        spec.cluster_ip.as_ref()?.parse().ok()?,
+        u16::try_from(node_port).ok()?,
+    ))
+}
+
 /// It meets the restricted Pod Security Standard, and also runs on a cordoned or tainted node.
 fn job(node: &str, image: &str) -> Value {
     let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
@@ -277,7 +389,7 @@ fn job(node: &str, image: &str) -> Value {
         "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}},
         "tolerations": [{"operator": "Exists"}],
         "securityContext": {"runAsNonRoot": true, "runAsUser": 65535, "seccompProfile": {"type": "RuntimeDefault"}},
-        "automountServiceAccountToken": false, "enableServiceLinks": false,
+        "enableServiceLinks": false,
         "restartPolicy": "Never", "terminationGracePeriodSeconds": 1,
         "containers": [container],
     });
@@ -292,13 +404,35 @@ fn job(node: &str, image: &str) -> Value {
 }
 
 /// Whether admission, such as `AlwaysPullImages`, has demanded a pull that fails. The image is in no registry, so the
-/// pod has gone as far as it can: its sandbox runs, from the same image.
+/// pod has gone as far as it can. That suffices only in a cluster whose applications all come from registries.
 fn awaits_forced_pull(pod: &Pod) -> bool {
     let (spec, status) = (json!(pod.spec), json!(pod.status));
     let reason = status["containerStatuses"][0]["state"]["waiting"]["reason"].as_str();
     spec["containers"][0]["imagePullPolicy"] == "Always"
         && matches!(reason, Some("ErrImagePull" | "ImagePullBackOff"))
         && workloads::has_condition(pod, "PodReadyToStartContainers")
+}
+
+/// Whether a successor of this pod would fail to pull its image. A pulled image has its registry's digest.
+fn runs_imported_image(pod: &Pod) -> bool {
+    let (spec, status) = (json!(pod.spec), json!(pod.status));
+    let is_imported = |container: &Value| {
+        let mut states = status["containerStatuses"].as_array().into_iter().flatten();
+        let state = states.find(|state| state["name"] == container["name"]);
+        let id = state
+            .and_then(|state| state["imageID"].as_str())
+            .unwrap_or_default();
+        let lacks_digest = !id.is_empty() && (!id.contains('@') || id.contains("import-"));
+        container["imagePullPolicy"] == "Never" || (container["imagePullPolicy"] != "Always" && lacks_digest)
+    };
+    // Admission does not apply to static pods.
+    pod.namespace().as_deref() != Some(NAMESPACE)
+        && !pod.annotations().contains_key("kubernetes.io/config.mirror")
+        && spec["containers"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .any(is_imported)
 }
 
 fn has_no_log_yet(error: &anyhow::Error) -> bool {
@@ -379,6 +513,42 @@ mod tests {
             let found = obstacle(&serde_json::from_value(pod).unwrap());
             assert_eq!(found.is_none(), passes, "{policy} {has_sandbox}");
         }
+    }
+
+    #[test]
+    fn forced_pull_is_a_fault_beside_an_imported_image() {
+        for (policy, id, expected) in [
+            ("IfNotPresent", "sha256:00", true),
+            (
+                "IfNotPresent",
+                "docker.io/library/import-2027-01-01@sha256:00",
+                true,
+            ),
+            ("Never", "registry.example/web@sha256:00", true),
+            ("IfNotPresent", "registry.example/web@sha256:00", false),
+            ("Always", "sha256:00", false),
+        ] {
+            let pod = json!({
+                "metadata": {"namespace": "default"},
+                "spec": {"containers": [{"name": "web", "imagePullPolicy": policy}]},
+                "status": {"containerStatuses": [{"name": "web", "imageID": id}]},
+            });
+            assert_eq!(
+                runs_imported_image(&serde_json::from_value(pod).unwrap()),
+                expected,
+                "{policy} {id}"
+            );
+        }
+    }
+
+    #[test]
+    fn service_ends_with_the_job_and_has_a_node_port() {
+        let mut wanted = service("trial", "1");
+        assert_eq!(wanted["metadata"]["ownerReferences"][0]["uid"], "1");
+        wanted["spec"]["clusterIP"] = json!("192.0.2.7");
+        wanted["spec"]["ports"][0]["nodePort"] = json!(31000);
+        let entrance = entrance_of(&serde_json::from_value(wanted).unwrap());
+        assert_eq!(entrance, Some((IpAddr::from([192, 0, 2, 7]), 31000)));
     }
 
     #[test]

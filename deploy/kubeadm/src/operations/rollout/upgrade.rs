@@ -1,6 +1,6 @@
 //! `kubeadm upgrade cluster`: rolls packages and this node's cluster settings out to all nodes.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -10,10 +10,11 @@ use anyhow::{Context, ensure};
 use serde_json::Value;
 
 use super::batch::{self, Batch};
+use super::ending::{self, Ending};
 use super::members::{self, Member};
-use super::{Error, Rollout};
+use super::{API_LIMIT, Error, PODS_LIMIT, Rollout};
 use crate::certificates::signed_order;
-use crate::engine::{Plan, Procedure, Resume};
+use crate::engine::{Plan, Procedure, Resume, journal};
 use crate::host::package::{self, Unpacked};
 use crate::host::scratch::Scratch;
 use crate::io::output::{say, warn};
@@ -23,10 +24,15 @@ use crate::model::configuration::{Configuration, Period};
 use crate::model::local_settings::{self, LocalSettings};
 use crate::model::orders::{Action, CATCH_UP_LIFETIME, PORT, Package, Upgrade};
 use crate::model::settings::Settings;
+use crate::operations::api;
+use crate::operations::fitness::ClusterRows;
+use crate::operations::fitness::readiness::{self, Readiness};
 use crate::operations::machine::Machine;
+use crate::operations::status::verdict::Observations;
 use crate::operations::status::{local, observe};
 use crate::render::changes;
 
+const NAME: &str = "rollout";
 const TRIAL_LIMIT: Duration = Duration::from_secs(600);
 
 pub(crate) struct Request {
@@ -88,8 +94,30 @@ async fn check_and_upgrade(
         packages,
         members: Vec::new(),
         down: RefCell::default(),
+        readiness: Readiness::default(),
+        rows: ClusterRows::default(),
+        has_failed: Cell::new(false),
+        has_passed_first: false,
     };
-    rollout.run(&mut upgrade, proceed).await
+    let layout = &rollout.settings.layout;
+    let (was_unfinished, record) = (
+        journal::path(layout, NAME).exists(),
+        files::read(&layout.record())?,
+    );
+    let error = match rollout.run(&mut upgrade, proceed).await {
+        Err(error) if upgrade.has_failed.get() => error,
+        outcome => return outcome,
+    };
+    if upgrade.has_passed_first {
+        return Err(error.context(Ending::Partial));
+    }
+    if was_unfinished || layout.rollback().exists() || files::read(&layout.record())? != record {
+        return Err(error);
+    }
+    // The status goes on saying that a package does not work on this node.
+    ending::forget(layout, NAME, !request.packages.is_empty())?;
+    // The engine's advice to continue does not apply.
+    Err(anyhow::Error::msg(error.root_cause().to_string()).context(Ending::Undone))
 }
 
 /// Has the package's kubeadm try the settings on this node, as it would before a real upgrade.
@@ -238,12 +266,18 @@ struct ClusterUpgrade<'a> {
     request: &'a Request,
     packages: Vec<Package>,
     members: Vec<Member>,
-    /// The workers that were down at their turn.
+    /// The workers that were down before the rollout, and still at their turn.
     down: RefCell<Vec<(Member, Action)>>,
+    /// The nodes that were up when the rollout began, and their status then.
+    readiness: Readiness,
+    rows: ClusterRows,
+    /// Whether a node has reported that its order failed.
+    has_failed: Cell<bool>,
+    has_passed_first: bool,
 }
 
 impl Procedure<Machine> for ClusterUpgrade<'_> {
-    const NAME: &'static str = "rollout";
+    const NAME: &'static str = NAME;
     const RESUME: Resume = Resume::Replan;
 
     type Facts = Vec<Member>;
@@ -263,11 +297,19 @@ impl Procedure<Machine> for ClusterUpgrade<'_> {
     }
 
     async fn apply(&mut self, _: &Machine, batch: &Batch) -> anyhow::Result<()> {
+        if batch.positions.start == 0 {
+            Box::pin(self.note_health()).await?;
+        }
         let step = async |member: &Member| self.upgrade(member).await;
         self.rollout
             .for_part(&self.members, batch.positions.clone(), step)
             .await?;
+        self.has_passed_first = true;
+        Box::pin(self.require_nodes_ready(batch))
+            .await
+            .context(Ending::Partial)?;
         if batch.positions.end == self.members.len() {
+            Box::pin(self.require_status()).await?;
             // Only what has worked on all other nodes is left to run unattended.
             self.post_catch_up_orders().await?;
             say("rollout", "SUCCESS! The rollout is complete");
@@ -277,15 +319,68 @@ impl Procedure<Machine> for ClusterUpgrade<'_> {
 }
 
 impl ClusterUpgrade<'_> {
+    /// What `kubeadm status` sees on this node, whose settings the rollout changes.
+    async fn look(&self) -> anyhow::Result<Observations> {
+        let own = Settings::load(&self.rollout.settings.layout)?.context("this node's record is missing")?;
+        let seen = Box::pin(observe::from_node(&own)).await?;
+        match &seen.api_error {
+            Some(error) => anyhow::bail!("cannot read the nodes: {error}"),
+            None => Ok(seen),
+        }
+    }
+
+    async fn note_health(&mut self) -> anyhow::Result<()> {
+        let seen = api::retry(API_LIMIT, async || self.look().await).await?;
+        self.readiness = Readiness::of(&seen);
+        for name in &self.request.skip {
+            self.readiness.forget(name);
+        }
+        self.rows = ClusterRows::of(&seen, |name| self.readiness.has(name));
+        Ok(())
+    }
+
+    /// The nodes of the batch that has just finished may have had a gap during their own restarts.
+    async fn require_nodes_ready(&mut self, batch: &Batch) -> anyhow::Result<()> {
+        let nodes = self
+            .rollout
+            .retry(async |client| readiness::list_nodes(&client).await)
+            .await?;
+        for member in &self.members[batch.positions.clone()] {
+            if let Some(node) = nodes
+                .iter()
+                .find(|node| node.metadata.name.as_ref() == Some(&member.name))
+            {
+                self.readiness.restart(node);
+            }
+        }
+        Ok(self.readiness.compare(&nodes)?)
+    }
+
+    async fn require_status(&self) -> anyhow::Result<()> {
+        let limit = self.rollout.node_limit.min(PODS_LIMIT);
+        let compared = api::retry(limit, async || self.rows.compare(&self.look().await?)).await;
+        compared.context(
+            "the nodes keep the change, but 'kubeadm status' shows a problem that it did not show before",
+        )
+    }
+
     async fn upgrade(&self, member: &Member) -> anyhow::Result<&'static str> {
         let package = package_for(member, &self.packages)?;
         let action = action_for(&self.rollout.settings, self.request, member)?;
         match self.rollout.execute(member, &action, package).await {
-            Err(error) if !member.is_control && matches!(error.downcast_ref(), Some(Error::Down(_))) => {
+            Err(error) if matches!(error.downcast_ref(), Some(Error::Down(_))) && !member.is_control => {
+                if self.readiness.has(&member.name) {
+                    return Err(error.context("it was ready when the rollout began"));
+                }
                 self.down.borrow_mut().push((member.clone(), action));
                 Ok("is down")
             }
-            outcome => outcome.map(|()| "upgraded"),
+            Err(error) => {
+                self.has_failed
+                    .set(self.has_failed.get() || ending::has_failed(&error));
+                Err(ending::explain(error))
+            }
+            Ok(()) => Ok("upgraded"),
         }
     }
 

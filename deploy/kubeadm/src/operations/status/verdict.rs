@@ -281,6 +281,10 @@ impl Verdict {
                 "API",
                 format!("cannot be read: {error}; fix the other rows first"),
             )),
+            None if !registered && facts.orders.as_ref().is_some_and(|own| own.history.running) => Some((
+                "Node",
+                "not registered; wait for the rollout, which undoes a change that fails".to_owned(),
+            )),
             None if !registered => Some(("Node", "not registered; restart the kubelet".to_owned())),
             None => None,
         };

@@ -16,6 +16,11 @@ impl Namespace {
         })
     }
 
+    /// A namespace that someone else has mounted, such as a pod's.
+    pub fn open(path: &std::path::Path) -> io::Result<Self> {
+        File::open(path).map(Self)
+    }
+
     /// Runs `work` inside. Its sockets and child processes stay there.
     pub fn enter<T: Send>(&self, work: impl FnOnce() -> T + Send) -> io::Result<T> {
         on_thread(|| {

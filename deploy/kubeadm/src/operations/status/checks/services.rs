@@ -47,15 +47,15 @@ impl Targets {
             let mut ranges = cluster.service_cidr().split(',').flat_map(str::parse::<IpNet>);
             ranges.any(|range| range.contains(address))
         };
+        // Pods complete short names with the kubelet's domain.
+        let domain = kubelet["clusterDomain"].as_str().filter(|text| !text.is_empty());
+        let domain = domain.unwrap_or(cluster.dns_domain());
         Ok(Self {
             api: settings.service_address(1)?,
             dns,
             guarded_dns: dns.filter(|address| is_own || is_dns_replaced || is_service(address)),
             is_dns_replaced,
-            name: format!(
-                "kubernetes.default.svc.{}.",
-                cluster.dns_domain().trim_end_matches('.')
-            ),
+            name: format!("kubernetes.default.svc.{}.", domain.trim_end_matches('.')),
             own_dns: is_own.then_some(settings.node.address),
             has_dns_pods: dns_pods::apply_to(cluster),
             has_own_proxy: !cluster.config.proxy.disabled,
@@ -199,6 +199,16 @@ fn untranslated(namespace: &str, name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn asks_for_the_name_that_a_pod_would_ask_for() {
+        let mut settings = crate::testing::sample();
+        settings.cluster.kubelet = Some(serde_json::json!({"clusterDomain": "k8s.example"}));
+        assert_eq!(
+            Targets::of(&settings).unwrap().name,
+            "kubernetes.default.svc.k8s.example."
+        );
+    }
 
     #[test]
     fn unknown_dns_address_is_really_tried_unless_cluster_dns_is_off() {
