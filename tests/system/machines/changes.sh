@@ -4,9 +4,15 @@
 #   changes.sh [BIN_DIR]      default target/release; ONLY=PATTERN selects changes by name
 . "$(dirname "$(realpath "$0")")/cluster.sh"
 declare -A versions=([ClusterConfiguration]=kubeadm.k8s.io/v1beta4 [KubeletConfiguration]=kubelet.config.k8s.io/v1beta1
-    [KeelsonConfiguration]=kubeadm.keelson.io/v1alpha1)
+    [KeelsonConfiguration]=kubeadm.keelson.io/v1alpha1 [KubeProxyConfiguration]=kubeproxy.config.k8s.io/v1alpha1)
 
 units() { cat "$work"/[cw]?/etc/systemd/system/{k,cluster}*.service "$work"/[cw]?/var/lib/kubelet/config.yaml | sha256sum; }
+stored_settings() {
+    {
+        k -n kube-system get configmap kubeadm-config kubelet-config -o jsonpath='{.items[*].data}'
+        k -n kube-public get configmap cluster-info -o jsonpath='{.data.kubeconfig}'
+    } | sha256sum
+}
 
 make_cluster() {
     local name
@@ -61,14 +67,16 @@ roll_out() {
 
 # mistake KIND TEXT UNDO
 mistake() {
-    local before
+    local before stored
     before=$(units)
+    stored=$(stored_settings)
     if roll_out "$1" "$2" > "$work/output" 2>&1 || grep -q 'Starting on w2' "$work/output"; then
         report_failure "it was not stopped" "$(< "$work/output")"
         return 1
     fi
     tail -n 2 "$work/output"
     equals "$before" units
+    equals "$stored" stored_settings
     if [ "$1" = hook ]; then
         test -e "$work/w1/root/hook-ran"
         fails_with Unhealthy machine c1 kubeadm status
