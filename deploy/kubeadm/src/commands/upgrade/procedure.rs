@@ -254,8 +254,10 @@ impl<H: UpgradeHost> Procedure<H> for Upgrade<'_, H> {
                 // The upload has removed the list of local settings.
                 self.record(host)?;
                 host.remove(&self.layout.rollback())?;
-                // The upgrade has succeeded even if this fails. The agent then removes the file.
-                _ = host.remove(&upload_undo::path(self.layout));
+                if self.target()?.scope == Scope::Cluster {
+                    // The upgrade has succeeded even if this fails. The agent then removes the file.
+                    _ = host.remove(&upload_undo::path(self.layout));
+                }
                 Ok(())
             }
             Step::CompleteLayout => host.complete_layout(&self.target()?.new),
