@@ -12,6 +12,8 @@ pub(super) enum Ending {
         "no node has changed: correct the file or the cause that is named above, and run the command again"
     )]
     Undone,
+    #[error("correct the file or the cause that is named above before you continue")]
+    Unfinished,
     #[error(
         "the nodes before this one keep the change: correct the file or the cause that is named above before you \
          continue, or roll out the earlier settings or package to go back"

@@ -112,7 +112,7 @@ async fn check_and_upgrade(
         return Err(error.context(Ending::Partial));
     }
     if was_unfinished || layout.rollback().exists() || files::read(&layout.record())? != record {
-        return Err(error);
+        return Err(error.context(Ending::Unfinished));
     }
     // The status goes on saying that a package does not work on this node.
     ending::forget(layout, NAME, !request.packages.is_empty())?;
