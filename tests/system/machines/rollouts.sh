@@ -132,7 +132,7 @@ settings_roll_out_despite_interruptions() {
     end_load
 }
 
-# The agent restarts after the upgrade's own commit, so only keelson-order can undo this.
+# The agent restarts before the upload, so the cluster keeps its settings too.
 crashing_agent_is_rolled_back() {
     local before drop_ins=$work/c1/etc/systemd/system/keelson-agent.service.d
     before=$(units)
@@ -143,7 +143,7 @@ crashing_agent_is_rolled_back() {
     equals "$before" units
     healthy c1
     rm -r "$drop_ins"
-    quietly machine c1 kubeadm init phase upload-config all
+    shows 'maxPods: 33' k get configmap -n kube-system kubelet-config -o yaml
 }
 
 # refuses REASON ORDER
