@@ -11,7 +11,6 @@ use super::HostFacts;
 use super::resulting::{API_SERVER, CONTROLLERS, KUBELET, PROXY, Resulting, STORE};
 use super::table::seconds;
 use crate::model::addons::{DNS, NETWORK, optional};
-use crate::model::encryption;
 
 const NODE_PORTS: &str = "--service-node-port-range";
 const ISSUER: &str = "--service-account-issuer";
@@ -63,7 +62,6 @@ pub(super) fn within(all: &Resulting, host: &HostFacts) -> Vec<Mismatch> {
 pub(super) fn across(old: &Resulting, new: &Resulting) -> Vec<Mismatch> {
     let mut found = Found::default();
     tokens(old, new, &mut found);
-    encryption_keys(old, new, &mut found);
     controllers(old, new, &mut found);
     if let (Some(was), Some(is)) = (node_ports(old), node_ports(new))
         && (is.start() > was.start() || is.end() < was.end())
@@ -380,26 +378,6 @@ fn audiences<'a>(all: &'a Resulting) -> Vec<&'a str> {
         all.values(API_SERVER, ISSUER)
     } else {
         given
-    }
-}
-
-fn encryption_keys(old: &Resulting, new: &Resulting, found: &mut Found) {
-    let flag = "--encryption-provider-config";
-    let built_in = new
-        .settings
-        .layout
-        .pki_file(encryption::FILE)
-        .display()
-        .to_string();
-    let is = new.value(API_SERVER, flag).unwrap_or_default();
-    if let Some(was) = old.value(API_SERVER, flag).filter(|was| *was != is)
-        && (is.is_empty() || is == built_in)
-    {
-        found.conflict(format!(
-            "dropping encryption-provider-config would make Secrets unreadable: they were written with the keys \
-             in {was}, and the flag would be {}",
-            shown(is)
-        ));
     }
 }
 

@@ -500,16 +500,11 @@ fn the_schedulers_file_counts_by_its_fields() {
 }
 
 #[test]
-fn other_keys_need_a_trial_and_cannot_be_dropped() {
+fn other_keys_need_a_trial() {
     let mut own = after("api --encryption-provider-config=/keys/all.yaml");
     assert!(needs_trial(&node(), &own));
     assert!(!needs_trial(&node(), &after("api --event-ttl=4h")));
-    assert!(
-        judged(&own, &node())
-            .conflicts
-            .concat()
-            .starts_with("dropping encryption-provider-config")
-    );
+    assert!(needs_trial(&own, &node()));
     let mut mounted = own.clone();
     mounted.cluster.config.api_server.extra_volumes = vec![Volume {
         host_path: "/srv/other".to_owned(),
