@@ -55,27 +55,19 @@ pub(super) async fn run(
     })
     .await
     .context("nothing was changed, because the API is not ready")?;
-    let (before, record) = (
-        Snapshot::capture(&Machine, settings)?,
-        files::read(&layout.record())?,
-    );
-    let stored = match action.documents {
-        Some(_) => Some(api::retry(CONNECT_LIMIT, async || Machine.read_documents(settings).await).await?),
-        None => None,
+    // This release's own kubeadm leaves a snapshot that this program can use.
+    let before = match dir == settings.bin_dir {
+        true => None,
+        false => Some(Before::capture(settings, action).await?),
     };
     drop(lock);
     if let Err(mut error) = switch(settings, action, &dir, scratch.path()).await {
         let _lock = layout.lock()?;
+        if let Some(before) = before {
+            before.prepare_rollback(settings)?;
+        }
         // The new kubeadm has rolled back, unless it crashed or failed after its commit.
-        if layout.rollback().exists() || files::read(&layout.record())? != record {
-            if let Some(stored) = stored.filter(|_| !layout.rollback().exists())
-                && let Err(error) = save_upload_undo(settings, stored)
-            {
-                warn(format!(
-                    "the cluster's ConfigMaps may keep the new settings: {error:#}"
-                ));
-            }
-            before.save(&Machine)?;
+        if layout.rollback().exists() {
             crate::commands::upgrade::roll_back(layout)
                 .await
                 .with_context(|| format!("{error:#}; the rollback failed too"))?;
@@ -93,6 +85,45 @@ pub(super) async fn run(
         files::write_public(&dir.join(INSTALLED), "")?;
     }
     Ok(())
+}
+
+/// What this release needs to undo the work of another release's kubeadm.
+struct Before {
+    snapshot: Snapshot,
+    record: String,
+    /// Only the first node uploads.
+    stored: Option<Documents>,
+}
+
+impl Before {
+    async fn capture(settings: &Settings, action: &Upgrade) -> anyhow::Result<Self> {
+        let stored = match action.documents {
+            Some(_) => {
+                Some(api::retry(CONNECT_LIMIT, async || Machine.read_documents(settings).await).await?)
+            }
+            None => None,
+        };
+        Ok(Self {
+            snapshot: Snapshot::capture(&Machine, settings)?,
+            record: files::read(&settings.layout.record())?,
+            stored,
+        })
+    }
+
+    /// Saves the snapshot, unless the other kubeadm has rolled back by itself.
+    fn prepare_rollback(self, settings: &Settings) -> anyhow::Result<()> {
+        if !settings.layout.rollback().exists() {
+            if files::read(&settings.layout.record())? == self.record {
+                return Ok(());
+            }
+            if let Some(Err(error)) = self.stored.map(|stored| save_upload_undo(settings, stored)) {
+                warn(format!(
+                    "the cluster's ConfigMaps may keep the new settings: {error:#}"
+                ));
+            }
+        }
+        self.snapshot.save(&Machine)
+    }
 }
 
 /// For a rollback after the new kubeadm's commit, which has removed its own record of the upload.

@@ -1,8 +1,8 @@
 //! Tries the settings that decide how stored data is read or who is trusted, before anything restarts.
 //!
 //! The health gate cannot judge these: a server on trial serves real writes, and a rollback restores only its files.
-//! So a change must pass three checks first. The old and the new keys read each other's writes, which makes every
-//! rollback safe. The certificates stay trusted. And a replica with the new settings reads every stored object and
+//! So a change must pass three checks first. The old and the new keys read each other's writes, or else a rollback
+//! keeps the new ones. The certificates stay trusted. And a replica with the new settings reads every stored object and
 //! accepts the credentials in use.
 
 mod certificates;
@@ -21,14 +21,14 @@ use self::keys::Keys;
 use crate::commands::replica::KEYS_FLAG;
 use crate::commands::replica::flags::Flags;
 use crate::host::store_client::Store;
-use crate::io::output::warn;
+use crate::io::output::{say, warn};
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 use crate::model::store::TLS_FLAGS;
 use crate::operations::{api, encryption};
 use crate::render::{risks, units};
 
-const SERVER: &str = "kube-apiserver";
+pub(super) const SERVER: &str = "kube-apiserver";
 const METRICS_LIMIT: Duration = Duration::from_secs(10);
 /// A process knows its start time only to the second.
 const START_SLACK_S: f64 = 2.0;
@@ -122,7 +122,19 @@ pub(crate) async fn require_safe(old: &Settings, new: &Settings, mode: Mode) -> 
     let (Ok(before), after) = (Version::of(old), Version::of(new)?) else {
         return Ok(());
     };
-    let both_ways = mode != Mode::WithoutRollback || !Servers::other_control_nodes(old).is_empty();
+    let keeps_keys = mode == Mode::Strict && with_lasting_keys(old, new).is_some();
+    if keeps_keys {
+        say(
+            "trial",
+            format!(
+                "Only {} can read what its first key writes, so a rollback would keep that file as this node's local \
+                 setting",
+                after.keys_name()
+            ),
+        );
+    }
+    let is_alone = mode == Mode::WithoutRollback && Servers::other_control_nodes(old).is_empty();
+    let both_ways = !keeps_keys && !is_alone;
     let compared = compare_keys(&before, &after, both_ways);
     match (compared, Box::pin(try_settings(&before, &after)).await) {
         // The trial names the objects.
@@ -134,6 +146,42 @@ pub(crate) async fn require_safe(old: &Settings, new: &Settings, mode: Mode) -> 
         }
         (Ok(()), tried) => tried,
     }
+}
+
+/// The old settings with the new keys, if the only API server is about to write what its old keys cannot read.
+///
+/// A rollback must return to these. That needs the same release, whose units this program can write.
+pub(super) fn with_lasting_keys(old: &Settings, new: &Settings) -> Option<Settings> {
+    let (was, is) = (&old.cluster.config.api_server, &new.cluster.config.api_server);
+    if was.extra_args == is.extra_args
+        || old.bin_dir != new.bin_dir
+        || !Servers::other_control_nodes(old).is_empty()
+    {
+        return None;
+    }
+    let (before, after) = (Version::of(old).ok()?, Version::of(new).ok()?);
+    if !before
+        .keys
+        .as_ref()
+        .ok()?
+        .is_superseded_by(after.keys.as_ref().ok()?)
+    {
+        return None;
+    }
+    let mut kept = old.clone();
+    let flags = &mut kept.cluster.config.api_server.extra_args;
+    flags.retain(|arg| arg.name != KEYS_FLAG);
+    flags.extend(is.extra_args.iter().filter(|arg| arg.name == KEYS_FLAG).cloned());
+    let has_keys =
+        |settings: &Settings| Version::of(settings).is_ok_and(|own| own.keys_name() == after.keys_name());
+    if !has_keys(&kept) {
+        kept.cluster
+            .config
+            .api_server
+            .extra_volumes
+            .clone_from(&is.extra_volumes);
+    }
+    has_keys(&kept).then_some(kept)
 }
 
 fn compare_keys(old: &Version<'_>, new: &Version<'_>, both_ways: bool) -> Result<(), keys::UnsafeKeys> {
@@ -262,13 +310,37 @@ mod tests {
         let old = with_keys(&base, "old.yaml", &["a"]);
         let added = with_keys(&base, "added.yaml", &["a", "b"]);
         let first = with_keys(&base, "first.yaml", &["b", "a"]);
+        let error = require_safe(&old, &first, Mode::Forced).await.unwrap_err();
+        assert!(error.is::<keys::UnsafeKeys>(), "{error:#}");
         for mode in [Mode::Strict, Mode::Forced] {
-            let error = require_safe(&old, &first, mode).await.unwrap_err();
-            assert!(error.is::<keys::UnsafeKeys>(), "{error:#}");
             require_safe(&old, &added, mode).await.unwrap();
             require_safe(&added, &first, mode).await.unwrap();
         }
         require_safe(&old, &first, Mode::WithoutRollback).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn only_a_sole_control_node_takes_a_new_first_key_at_once_and_keeps_it() {
+        let (_dir, base) = crate::testing::control_node();
+        let old = with_keys(&base, "old.yaml", &["a"]);
+        let mut new = with_keys(&base, "first.yaml", &["b", "a"]);
+        let only_keys = new.cluster.config.api_server.extra_args.clone();
+        new.cluster
+            .config
+            .api_server
+            .extra_args
+            .push(Arg::new("event-ttl", "4h"));
+        require_safe(&old, &new, Mode::Strict).await.unwrap();
+        let kept = with_lasting_keys(&old, &new).unwrap();
+        assert_eq!(kept.cluster.config.api_server.extra_args, only_keys);
+
+        let servers = Servers {
+            control_nodes: vec!["192.0.2.8:6443".parse().unwrap()],
+            endpoint: String::new(),
+        };
+        servers.write(&old.layout).unwrap();
+        let error = require_safe(&old, &new, Mode::Strict).await.unwrap_err();
+        assert!(error.is::<keys::UnsafeKeys>(), "{error:#}");
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
+use super::data_trial;
 use super::host::UpgradeHost;
 use super::snapshot::Snapshot;
 use super::target::{OutdatedUnits, Scope, Target};
@@ -121,6 +122,9 @@ impl<'a, H: UpgradeHost> Upgrade<'a, H> {
     async fn restart(&mut self, host: &H, name: &str) -> Result<()> {
         let unit = self.outdated.restart.iter().find(|unit| unit.name == name);
         let unit = unit.with_context(|| format!("this node has no unit {name}"))?;
+        if unit.name == data_trial::SERVER {
+            self.keep_new_keys(host)?;
+        }
         host.install(&self.target()?.new, unit)?;
         if unit.name == units::AGENT {
             // The agent takes its settings from the node's record.
@@ -132,6 +136,17 @@ impl<'a, H: UpgradeHost> Upgrade<'a, H> {
             return Ok(());
         }
         host.restart(self.gate()?, name).await
+    }
+
+    /// A rollback must not return to keys that cannot read what the API server is about to write.
+    fn keep_new_keys(&self, host: &H) -> Result<()> {
+        let target = self.target()?;
+        let Some(kept) = data_trial::with_lasting_keys(&target.old, &target.new) else {
+            return Ok(());
+        };
+        let mut snapshot = Snapshot::load(host, self.layout)?.context("the saved files are missing")?;
+        snapshot.keep(host, kept, data_trial::SERVER)?;
+        snapshot.save(host)
     }
 
     fn record(&self, host: &H) -> Result<()> {

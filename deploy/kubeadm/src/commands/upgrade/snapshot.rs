@@ -14,7 +14,7 @@ use crate::certificates::kubeconfig;
 use crate::engine::UnitAction;
 use crate::host::services::unit_file;
 use crate::model::layout::Layout;
-use crate::model::local_settings;
+use crate::model::local_settings::{self, LocalSettings};
 use crate::model::settings::Settings;
 use crate::operations::firewall;
 use crate::render::units;
@@ -50,6 +50,25 @@ impl Snapshot {
 
     pub(crate) fn save(&self, host: &impl UpgradeHost) -> Result<()> {
         host.write_secret(&self.settings.layout.rollback(), &serde_json::to_string(self)?)
+    }
+
+    /// Makes a rollback return to other settings of one unit, which become local settings.
+    pub(super) fn keep(&mut self, host: &impl UpgradeHost, kept: Settings, name: &str) -> Result<()> {
+        let shared = super::local::load(host, &self.settings)?.remove_from(&self.settings.cluster)?;
+        let local = LocalSettings::between(&shared, &kept.cluster);
+        let unit = units::of(&kept)?.into_iter().find(|unit| unit.name == name);
+        let unit = unit.with_context(|| format!("this node has no unit {name}"))?;
+        let layout = &kept.layout;
+        self.files.extend([
+            (unit_file(layout, name), Some(units::render(&unit))),
+            (layout.record(), Some(serde_json::to_string_pretty(&kept)?)),
+            (
+                local_settings::path(layout),
+                Some(serde_json::to_string_pretty(&local)?),
+            ),
+        ]);
+        self.settings = kept;
+        Ok(())
     }
 
     pub(crate) fn capture(host: &impl UpgradeHost, settings: &Settings) -> Result<Self> {

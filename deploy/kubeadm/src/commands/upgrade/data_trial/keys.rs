@@ -167,6 +167,17 @@ impl Keys {
         Ok(())
     }
 
+    /// Whether `new` reads what these keys write, but writes with a key that these lack. A KMS does not count, because
+    /// only a running server shows whether it reaches the plugin.
+    pub(super) fn is_superseded_by(&self, new: &Self) -> bool {
+        let is_new_kms = |(_, before, after): &(&str, Vec<Provider>, Vec<Provider>)| {
+            matches!(after[0], Provider::Kms(_)) && !before.contains(&after[0])
+        };
+        self.require_compatible(new, false).is_ok()
+            && self.require_compatible(new, true).is_err()
+            && !self.compared(new).iter().any(is_new_kms)
+    }
+
     /// Whether `new` writes as these keys do, and reads at least as much. That is safe beside any other server.
     pub(super) fn is_extended_by(&self, new: &Self) -> bool {
         self.compared(new).iter().all(|(_, before, after)| {
@@ -267,6 +278,20 @@ mod tests {
     fn new_first_key_is_safe_without_a_rollback_or_another_server() {
         assert_eq!(judge("secrets: a", "secrets: b a", false), "safe");
         assert_eq!(judge("secrets: a", "secrets: b", false), "dropped");
+    }
+
+    #[test]
+    fn only_a_new_first_key_in_a_file_that_reads_the_old_writes_supersedes() {
+        let old = keys("/old", "secrets: a plain");
+        for (new, expected) in [
+            ("secrets: b a", true),
+            ("secrets: a; configmaps: b plain", true),
+            ("secrets: a b", false),
+            ("secrets: b plain", false),
+            ("secrets: kms a", false),
+        ] {
+            assert_eq!(old.is_superseded_by(&keys("/new", new)), expected, "{new}");
+        }
     }
 
     #[test]
