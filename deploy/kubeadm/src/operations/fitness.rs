@@ -127,6 +127,10 @@ impl Baseline {
                         warn(format!(
                             "the health gate ignores what fails on {name} already: {failure}"
                         ));
+                    } else if findings == Findings::default() {
+                        warn(format!(
+                            "the health gate cannot try the pod on {name} as an application"
+                        ));
                     }
                     (baseline.trial, baseline.findings) = (Some(trial), findings);
                 }
