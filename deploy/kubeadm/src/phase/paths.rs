@@ -3,11 +3,13 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use nix::sys::statvfs::{FsFlags, statvfs};
 
 use super::preflight::Failure;
 use super::store_log;
 use crate::io::files;
+use crate::io::output::warn;
 use crate::model::addons::optional::{LOCAL_STORAGE, LOGS, Optional};
 use crate::model::configuration::{Arg, Volume, flag_value, parse_flags};
 use crate::model::layout::Layout;
@@ -72,7 +74,29 @@ pub(crate) fn check_change(old: &Settings, new: &Settings) -> anyhow::Result<()>
     let (known, mut found) = (problems(old), problems(new));
     found.retain(|problem| !known.contains(problem));
     anyhow::ensure!(found.is_empty(), "{}", found.join("\n"));
+    let known = volatile(&directories(old));
+    let added = volatile(&directories(new)).into_iter();
+    added.filter(|line| !known.contains(line)).for_each(warn);
     Ok(())
+}
+
+/// Describes each directory whose contents must outlast a reboot, but would not.
+fn volatile(all: &[(Role, PathBuf)]) -> Vec<String> {
+    let is_emptied = |path: &Path| {
+        let existing = path.ancestors().find_map(|part| statfs(part).ok());
+        resolve(path).starts_with("/tmp")
+            || existing.is_some_and(|found| found.filesystem_type() == TMPFS_MAGIC)
+    };
+    all.iter()
+        .filter(|(role, path)| matches!(role, Role::Backups | Role::Volumes | Role::AuditLog) && is_emptied(path))
+        .map(|(role, path)| {
+            format!(
+                "{}, {}, is in memory or below /tmp, so a reboot deletes its contents: choose a directory on a disk",
+                role.title(),
+                path.display()
+            )
+        })
+        .collect()
 }
 
 fn problems(settings: &Settings) -> Vec<String> {
@@ -292,6 +316,18 @@ mod tests {
         ] {
             let found = overlaps(&[(outer, "/mnt/ssd".into()), (inner, path.into())]);
             assert_eq!(!found.is_empty(), is_refused, "{inner:?} at {path} in {outer:?}");
+        }
+    }
+
+    #[test]
+    fn names_lasting_data_that_a_reboot_would_delete() {
+        for (role, path, count) in [
+            (Role::Backups, "/dev/shm/backups/new", 1),
+            (Role::Volumes, "/tmp/volumes", 1),
+            (Role::Backups, "/proc/backups", 0),
+            (Role::PodLogs, "/dev/shm/pods", 0),
+        ] {
+            assert_eq!(volatile(&[(role, path.into())]).len(), count, "{path}");
         }
     }
 
