@@ -1,8 +1,10 @@
 #!/usr/bin/env bash
 # Rolls out each change of changes.tsv on a control node and two workers. A mistake must be refused or stop at the
-# first node, and a harmless change must pass beside a crashing pod. A replicated application answers throughout.
+# first node, a risk that the gate cannot see must be announced, and a harmless change must pass beside a crashing pod
+# without a warning. A replicated application answers throughout.
 #   changes.sh [BIN_DIR]      default target/release; ONLY=PATTERN selects changes by name
 . "$(dirname "$(realpath "$0")")/cluster.sh"
+. "$here/keys.sh"
 declare -A versions=([ClusterConfiguration]=kubeadm.k8s.io/v1beta4 [KubeletConfiguration]=kubelet.config.k8s.io/v1beta1
     [KeelsonConfiguration]=kubeadm.keelson.io/v1alpha1 [KubeProxyConfiguration]=kubeproxy.config.k8s.io/v1alpha1)
 
@@ -53,7 +55,7 @@ watch_application() {
     done &
 }
 
-# roll_out KIND TEXT
+# roll_out KIND TEXT [FLAG]
 roll_out() {
     if [ "$1" = hook ]; then
         printf '#!/bin/sh -e\ntouch /root/hook-ran\n%s\n' "$2" > "$programs/hook"
@@ -61,7 +63,7 @@ roll_out() {
         machine c1 kubeadm maintain --yes --node w1,w2 --hook $shared/hook --node-timeout 90s
     else
         printf 'apiVersion: %s\nkind: %s\n%s\n' "${versions[$1]}" "$1" "$2" > "$programs/change.yaml"
-        machine c1 kubeadm upgrade cluster --yes --config $shared/change.yaml --health-timeout 40s
+        machine c1 kubeadm upgrade cluster "${3:---yes}" --config $shared/change.yaml --health-timeout 40s
     fi
 }
 
@@ -88,7 +90,13 @@ mistake() {
     fi
 }
 
-harmless() { timed "it" roll_out "$1" "$2"; }
+# announced KIND TEXT WARNING
+announced() { shows "$3" roll_out "$1" "$2" --dry-run; }
+
+harmless() {
+    timed "it" roll_out "$1" "$2"
+    absent grep warning: "$work/output"
+}
 
 every_change_is_judged() {
     local class name kind text undo
@@ -136,4 +144,5 @@ a_setting_is_repaired_without_the_api() {
     healthy c1
 }
 
-run_steps make_cluster a_misspelt_flag_stops_nothing a_setting_is_repaired_without_the_api every_change_is_judged
+run_steps make_cluster a_misspelt_flag_stops_nothing a_setting_is_repaired_without_the_api secrets_survive_every_rollback \
+    every_change_is_judged

@@ -5,6 +5,7 @@
 # Times are printed, not asserted. The failover of the other components is part of tests/system/campaign.
 #   ha.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
 . "$(dirname "$(realpath "$0")")/cluster.sh"
+. "$here/keys.sh"
 
 install_machines() {
     local name
@@ -174,56 +175,6 @@ key_is_rotated() {
     machine c3 systemctl restart kube-apiserver
     healthy c3
     for number in 1 2 3; do secret_is_readable --server "https://10.98.7.$number:6443"; done
-}
-
-# write_keys FILE PROVIDER...: gives every control node a file with these providers for Secrets.
-write_keys() {
-    local name
-    for name in c1 c2 c3; do
-        jq -n '{apiVersion: "apiserver.config.k8s.io/v1", kind: "EncryptionConfiguration",
-            resources: [{resources: ["secrets"], providers: $ARGS.positional}]}' --jsonargs "${@:2}" |
-            install -m 600 /dev/stdin "$work/$name/etc/kubernetes/$1"
-    done
-}
-
-# roll_out_keys FILE [ENTRY]: ENTRY is one more of apiServer.extraArgs.
-roll_out_keys() {
-    echo "{apiVersion: kubeadm.k8s.io/v1beta4, kind: ClusterConfiguration,
-        apiServer: {extraArgs: [{name: encryption-provider-config, value: /etc/kubernetes/$1}, ${2:-}]}}" > "$programs/keys.yaml"
-    machine c1 kubeadm upgrade cluster --yes --config $shared/keys.yaml --health-timeout 30s
-}
-
-# It ends with the built-in key again, which the later steps rely on.
-secrets_survive_every_rollback() {
-    local own new plain='{"identity": {}}' writer number=0
-    local unreachable_kubelets='{name: kubelet-preferred-address-types, value: ExternalIP}'
-    own=$(k patch --local --type merge -p '{}' -o json -f "$work/c1/etc/kubernetes/pki/encryption.yaml" | jq -c '.resources[0].providers[0]')
-    new='{"aescbc": {"keys": [{"name": "new", "secret": "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="}]}}'
-    write_keys lacking.yaml "$new" "$plain"
-    write_keys added.yaml "$own" "$new" "$plain"
-    write_keys first.yaml "$new" "$own" "$plain"
-    touch "$work/writing"
-    while [ -e "$work/writing" ]; do
-        # The server is down at times.
-        k --server https://10.98.7.1:6443 create secret generic "written-$((++number))" > /dev/null 2>&1 || true
-        sleep 0.5
-    done &
-    writer=$!
-    fails_with 'such as secrets' roll_out_keys lacking.yaml
-    fails_with 'which only /etc/kubernetes/first.yaml has' roll_out_keys first.yaml
-    quietly roll_out_keys added.yaml
-    fails_with 'rolled back' roll_out_keys first.yaml "$unreachable_kubelets"
-    rm "$work/writing"
-    wait "$writer"
-    # A restart empties the cache, which would hide a lost key.
-    machine c1 systemctl restart kube-apiserver
-    healthy c1
-    for number in 1 2 3; do shows written-1 k --server "https://10.98.7.$number:6443" get secrets --all-namespaces; done
-    quietly k delete secrets --field-selector 'metadata.name!=marker'
-    echo "{apiVersion: kubeadm.k8s.io/v1beta4, kind: ClusterConfiguration,
-        apiServer: {extraArgs: [{name: encryption-provider-config, \$patch: delete}]}}" > "$programs/keys.yaml"
-    quietly machine c1 kubeadm upgrade cluster --yes --config $shared/keys.yaml
-    rm "$work"/c[123]/etc/kubernetes/{lacking,added,first}.yaml
 }
 
 control_node_is_replaced() {
