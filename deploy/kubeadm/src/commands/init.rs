@@ -295,14 +295,14 @@ mod tests {
     }
 
     #[test]
-    fn single_phase_tries_a_change_of_a_running_node() {
+    fn single_phase_judges_a_change_of_a_running_node() {
         let (_dir, mut old) = crate::testing::control_node();
         let mut new = old.clone();
         new.cluster.config.controller_manager.extra_args =
             crate::model::configuration::parse_flags(["--controllers=tokencleaner"]);
         let passes = |name: &str| {
             let steps = phase::select(PHASES, &[name.to_owned()], &[]).unwrap();
-            try_change(&new, &steps).is_ok()
+            judge(&new, &steps, false).is_ok()
         };
         old.save().unwrap();
         assert!(passes("certs") && !STORING_PHASES.into_iter().any(passes));
