@@ -145,7 +145,7 @@ our_objects() {
         {storage,ingress}classes apiservices validatingwebhookconfigurations services)namespaces" | jq -S '[.items[]
         | select(.metadata | .labels["keelson.io/addon"] or (.name | test("^(keelson|kubeadm|kube-dns)")))
         | .metadata |= {name, namespace, labels} | (.rules, .subjects | arrays) |= sort
-        | walk(if type == "object" then del(.status, .caBundle, .clusterIP, .clusterIPs, .nodePort) else . end)]'
+        | walk(if type == "object" then del(.status, .caBundle, .clusterIP, .clusterIPs, .nodePort, .healthCheckNodePort) else . end)]'
 }
 has_upgraded_objects() { our_objects | diff "$work/objects" -; }
 
@@ -153,9 +153,12 @@ objects_are_the_same_on_every_path() {
     local name
     ! is_from_first_release || return 0
     cp "$work"/u1/root/{old.tar,upgraded.tar,init.yaml} "$programs/"
-    for name in u1 u2 u3 worker late; do machine_off $name; done
+    for name in "$work"/*.pid; do machine_off "$(basename "$name" .pid)"; done
     new_machine_with_package fresh 6
-    form_cluster fresh --config $shared/init.yaml --addons default,dashboard
+    # The first worker brings the policy that confines its DNS server.
+    new_machine_with_package joiner 7
+    join_address=10.98.7.6 form_cluster 'fresh joiner' --config $shared/init.yaml --addons default,dashboard
+    machine_off joiner
     until_true 120 "a new cluster has the upgraded one's objects" has_upgraded_objects
     for name in old upgraded; do
         quietly machine fresh kubeadm reset --force
