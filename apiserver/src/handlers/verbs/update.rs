@@ -247,6 +247,12 @@ impl Change<'_> {
         if !api.options.allow_privileged && changes_containers {
             privileged::refuse(&mut errors, new, old, &served.hub.def);
         }
+        // Upstream warns about a custom resource's unchanged values while it validates the others.
+        if errors.is_empty() || served.is_custom() {
+            for warning in warnings {
+                context.warn(warning);
+            }
+        }
         if !errors.is_empty() {
             let write = Write::new(self.target, Operation::Update, Some(old), self.dry_run);
             let mut all = write.claim_refusals(api, context, new);
@@ -256,9 +262,6 @@ impl Change<'_> {
                 &self.target.name,
                 &all,
             ));
-        }
-        for warning in warnings {
-            context.warn(warning);
         }
         served.kind.canonicalize(new);
         Ok(())
