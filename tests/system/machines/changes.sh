@@ -12,6 +12,7 @@ units() { cat "$work"/[cw]?/etc/systemd/system/{k,cluster}*.service "$work"/[cw]
 stored_settings() {
     {
         k -n kube-system get configmap kubeadm-config kubelet-config -o jsonpath='{.items[*].data}'
+        k get clusterrolebindings -o jsonpath='{.items[*].subjects}'
         k -n kube-public get configmap cluster-info -o jsonpath='{.data.kubeconfig}'
     } | sha256sum
 }
@@ -62,7 +63,7 @@ roll_out() {
         rm -f "$work"/w?/root/hook-ran
         machine c1 kubeadm maintain --yes --node w1,w2 --hook $shared/hook --node-timeout 90s
     else
-        printf 'apiVersion: %s\nkind: %s\n%s\n' "${versions[$1]}" "$1" "$2" > "$programs/change.yaml"
+        printf '{apiVersion: %s, kind: %s, %s}\n' "${versions[$1]}" "$1" "$2" > "$programs/change.yaml"
         machine c1 kubeadm upgrade cluster "${3:---yes}" --config $shared/change.yaml --health-timeout 40s
     fi
 }

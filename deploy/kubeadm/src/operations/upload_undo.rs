@@ -14,9 +14,8 @@ use kube::api::{Patch, PatchParams};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::addons::{manifest, selection};
-use super::api;
 use super::machine::Machine;
+use super::{addons, api};
 use crate::engine::Host;
 use crate::model::layout::Layout;
 use crate::model::local_settings::{self, LocalSettings};
@@ -197,11 +196,11 @@ impl DocumentHost for Machine {
     }
 
     async fn update_addon_objects(&self, settings: &Settings) -> Result<()> {
-        let client = api::any_admin(settings).await?;
-        for addon in selection::fetch(&client).await?.unwrap_or_default() {
-            Box::pin(manifest::update(&client, settings, &addon)).await?;
-        }
-        Ok(())
+        Box::pin(addons::objects::update(
+            &api::any_admin(settings).await?,
+            settings,
+        ))
+        .await
     }
 }
 
