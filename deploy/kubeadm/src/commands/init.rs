@@ -99,9 +99,9 @@ pub async fn run(run: &mut Run, selected: &[&'static Phase], whole: bool) -> any
         Box::pin(phase::second_cluster::refuse_init(&run.settings, run)).await?;
     }
     run.execute(checks).await?;
-    judge(&run.settings, steps, whole)?;
-    if !whole {
-        try_change(&run.settings, steps).await?;
+    if let Some(old) = judge(&run.settings, steps, whole)?.filter(|old| old.node.control_plane) {
+        let tried = try_change(&old, &run.settings, whole).await;
+        tried.context("nothing was changed")?;
     }
     let restarts_store = run.settings.has_store() && steps.iter().any(|phase| phase.name == "etcd/local");
     let turn = match restarts_store && !run.options.dry_run {
@@ -138,39 +138,32 @@ fn omits_dns_pods(cluster: &Cluster, phases: &[&Phase]) -> bool {
     is_on_nodes && has("addon/coredns") && !has("addon/network")
 }
 
-fn stores_settings(steps: &[&Phase]) -> bool {
-    let stores = |phase: &&Phase| STORING_PHASES.iter().any(|name| phase.matches(name));
-    steps.iter().any(stores)
-}
-
-/// Judges the settings of a new node, or what the phases change on one that is set up.
-fn judge(new: &Settings, steps: &[&Phase], whole: bool) -> Result<(), risks::Refused> {
+/// Judges the settings of a new node, or what the phases change on one that is set up. Returns the latter's settings.
+fn judge(new: &Settings, steps: &[&Phase], whole: bool) -> Result<Option<Settings>, risks::Refused> {
     let Some(mut old) = risks::running_node(new) else {
         risks::warn_about_new_node(new);
-        return Ok(());
+        return Ok(None);
     };
-    if !stores_settings(steps) {
-        return Ok(());
+    let stores_settings = |phase: &&Phase| STORING_PHASES.iter().any(|name| phase.matches(name));
+    if !steps.iter().any(stores_settings) {
+        return Ok(None);
     }
     if whole {
         // A repeated `init` takes these from the host again, as it does at each start of a local cluster.
         old.node.name.clone_from(&new.node.name);
         (old.node.address, old.node.second_address) = (new.node.address, new.node.second_address);
     }
-    risks::judge_change(&old, new, risks::Origin::Operator)
+    risks::judge_change(&old, new, risks::Origin::Operator).map(|()| Some(old))
 }
 
-/// Single phases have no health gate and no rollback, so on a running node they at least try what they change.
-async fn try_change(new: &Settings, steps: &[&Phase]) -> anyhow::Result<()> {
-    let running = risks::running_node(new).filter(|own| own.node.control_plane);
-    let Some(old) = running.filter(|_| stores_settings(steps)) else {
-        return Ok(());
-    };
-    phase::paths::check_change(&old, new)
-        .and_then(|()| phase::trial::require_start(&old, new))
-        .context("nothing was changed")?;
-    let tried = Box::pin(data_trial::require_safe(&old, new, Mode::WithoutRollback)).await;
-    tried.context("nothing was changed")
+/// `init` has no health gate and no rollback, so on a node with data it at least tries what it changes.
+async fn try_change(old: &Settings, new: &Settings, whole: bool) -> anyhow::Result<()> {
+    // A whole run has the preflight checks instead.
+    if !whole {
+        phase::paths::check_change(old, new)?;
+        phase::trial::require_start(old, new)?;
+    }
+    Box::pin(data_trial::require_safe(old, new, Mode::WithoutRollback)).await
 }
 
 /// On a node that is set up, settings that single phases change and do not upload become local settings.

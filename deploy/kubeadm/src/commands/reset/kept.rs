@@ -6,6 +6,7 @@ use anyhow::{Context, ensure};
 
 use crate::commands::init;
 use crate::commands::repair::{self, address};
+use crate::commands::upgrade::data_trial::{self, Mode};
 use crate::host::release;
 use crate::io::files;
 use crate::io::output::say;
@@ -13,7 +14,7 @@ use crate::model::layout::Layout;
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
 use crate::operations::api;
-use crate::phase::{Phase, Run, second_cluster};
+use crate::phase::{Phase, Run, risks, second_cluster};
 
 pub(super) fn path(layout: &Layout) -> PathBuf {
     layout.conf_dir().join("keelson-kept.json")
@@ -54,6 +55,14 @@ pub(crate) fn base(kept: &Settings) -> anyhow::Result<Settings> {
     Ok(settings)
 }
 
+/// The kept data restricts the settings as that of a running node does.
+async fn judge(kept: &Settings, new: &Settings) -> anyhow::Result<()> {
+    let mut old = kept.clone();
+    address::set_address(&mut old, new.node.address);
+    risks::judge_change(&old, new, risks::Origin::Operator)?;
+    data_trial::require_safe(&old, new, Mode::WithoutRollback).await
+}
+
 /// Runs `init` on the kept data.
 pub(crate) async fn resume(
     run: &mut Run,
@@ -77,6 +86,9 @@ pub(crate) async fn resume(
         // `init` would take the node's former address for that of another member.
         Box::pin(second_cluster::refuse_init(kept, run)).await?;
     }
+    Box::pin(judge(kept, &run.settings))
+        .await
+        .context("nothing was changed")?;
     run.options.resuming = true;
     let mut others = Servers::other_control_nodes(kept);
     others.retain(|other| other.ip() != new);
@@ -100,4 +112,20 @@ pub(crate) async fn resume(
         return Ok(());
     }
     files::remove_file(&path(&run.settings.layout))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn kept_data_allows_another_address_but_no_other_prefix() {
+        let (_dir, kept) = crate::testing::control_node();
+        let mut new = kept.clone();
+        address::set_address(&mut new, [192, 0, 2, 9].into());
+        judge(&kept, &new).await.unwrap();
+        new.cluster.config.api_server.extra_args =
+            crate::model::configuration::parse_flags(["--etcd-prefix=/other"]);
+        assert!(judge(&kept, &new).await.unwrap_err().is::<risks::Refused>());
+    }
 }
