@@ -233,7 +233,10 @@ impl Baseline {
         self.compare(&node, &pods)?;
         let tried = match (pod, request) {
             (Some(pod), _) => match pod.advance().await {
-                Ok(()) => pod.visit().await.require_as_good_as(&self.findings),
+                Ok(()) => pod
+                    .visit()
+                    .await
+                    .map_or(Ok(()), |now| now.require_as_good_as(&self.findings)),
                 Err(error) => Err(error),
             },
             (None, Some(request)) => request.advance(client, &node, &self.findings).await.map(drop),

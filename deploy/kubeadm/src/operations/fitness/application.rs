@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, bail, ensure};
 use keelson_hostnet::interfaces;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -47,6 +47,10 @@ impl Findings {
         self.0.insert(what.to_owned(), failure);
     }
 
+    pub(super) fn drop_failures(&mut self) {
+        self.0.retain(|_, failure| failure.is_none());
+    }
+
     fn has_passed(&self, what: &str) -> bool {
         self.0.get(what) == Some(&None)
     }
@@ -57,9 +61,19 @@ impl Findings {
         counted.find_map(|(_, failure)| Some(printable(failure.as_deref()?, MESSAGE_BYTES_MAX)))
     }
 
+    /// What passed before must have been tried again, and have passed.
     pub(super) fn require_as_good_as(&self, before: &Self) -> anyhow::Result<()> {
-        let failure = self.failure(|what| before.has_passed(what));
-        failure.map_or(Ok(()), |text| Err(anyhow!(text)))
+        if let Some(text) = self.failure(|what| before.has_passed(what)) {
+            bail!(text);
+        }
+        match before
+            .0
+            .keys()
+            .find(|what| before.has_passed(what) && !self.has_passed(what))
+        {
+            Some(what) => bail!("the trial of the pod's {what} is no longer possible"),
+            None => Ok(()),
+        }
     }
 }
 
@@ -246,6 +260,7 @@ fn reach(
 
 #[cfg(test)]
 mod tests {
+    use anyhow::anyhow;
     use serde_json::json;
 
     use super::*;
@@ -290,6 +305,7 @@ mod tests {
         findings(Ok(())).require_as_good_as(&before).unwrap();
         let error = findings(Err(anyhow!("rejected"))).require_as_good_as(&before);
         assert_eq!(error.unwrap_err().to_string(), "rejected");
+        Findings::default().require_as_good_as(&before).unwrap_err();
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! A worker's trial pod, which a control node's agent runs, because a worker may not create pods.
 //!
 //! The worker labels its own Node. The agent that removes the label runs the trial, and answers in an annotation.
-//! So a worker gains only a short-lived pause pod on itself, whose token has no rights.
+//! So a worker gains only a short-lived pause pod on itself, whose token has no rights, and a node port that
+//! only its own node serves.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -69,6 +70,8 @@ impl Request {
     ) -> anyhow::Result<Findings> {
         match self.open.clone() {
             Some((id, since)) => match progress(node, &id, since.elapsed()) {
+                // An agent of 0.5 and a forced pull yield no findings.
+                Progress::Passed(findings) if findings == Findings::default() => return Ok(findings),
                 Progress::Passed(findings) => match findings.require_as_good_as(before) {
                     Ok(()) => return Ok(findings),
                     Err(error) => (self.open, self.last_failure) = (None, Some(describe(&error))),

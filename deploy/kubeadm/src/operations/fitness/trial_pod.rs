@@ -115,7 +115,11 @@ pub(super) async fn try_once(
     })
     .await;
     let outcome = match outcome.and_then(|settled| settled) {
-        Ok(()) => Ok(pod.visit().await),
+        Ok(()) => Ok(Box::pin(visit::excuse_policies(
+            client,
+            pod.visit().await.unwrap_or_default(),
+        ))
+        .await),
         Err(error) => Err(error),
     };
     pod.remove().await;
@@ -183,22 +187,14 @@ impl TrialPod {
         }
     }
 
-    /// Acts as the pod's application. Call this once [`Self::advance`] has succeeded.
-    pub(super) async fn visit(&self) -> Findings {
-        let Some(uid) = self.running.clone() else {
-            return Findings::default();
-        };
+    /// Acts as the pod's application. Call this once [`Self::advance`] has succeeded. `None` after a forced pull.
+    pub(super) async fn visit(&self) -> Option<Findings> {
         let subject = Subject {
-            uid,
+            uid: self.running.clone()?,
             service: self.entrance,
         };
-        Box::pin(visit::run(
-            &self.client,
-            &self.node,
-            self.runtime.as_deref(),
-            &subject,
-        ))
-        .await
+        let runtime = self.runtime.as_deref();
+        Some(Box::pin(visit::run(&self.client, &self.node, runtime, &subject)).await)
     }
 
     /// Creates the Job if necessary. Succeeds once its pod runs and has been reached.
@@ -363,7 +359,7 @@ fn service(name: &str, uid: &str) -> Value {
         "apiVersion": "v1", "kind": "Service",
         "metadata": {"name": name, "namespace": NAMESPACE, "ownerReferences": [owner]},
         "spec": {
-            "type": "NodePort", "selector": {"batch.kubernetes.io/job-name": name},
+            "type": "NodePort", "externalTrafficPolicy": "Local", "selector": {"batch.kubernetes.io/job-name": name},
             "ports": [{"port": application::PORT}],
         },
     })
@@ -389,7 +385,7 @@ fn job(node: &str, image: &str) -> Value {
         "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}},
         "tolerations": [{"operator": "Exists"}],
         "securityContext": {"runAsNonRoot": true, "runAsUser": 65535, "seccompProfile": {"type": "RuntimeDefault"}},
-        "enableServiceLinks": false,
+        "automountServiceAccountToken": true, "enableServiceLinks": false,
         "restartPolicy": "Never", "terminationGracePeriodSeconds": 1,
         "containers": [container],
     });

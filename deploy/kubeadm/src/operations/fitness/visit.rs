@@ -5,12 +5,15 @@
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::timeout;
 
 use super::application::{self, Findings, Subject};
+use super::trial_pod::NAMESPACE;
 use super::{RECHECK, ROUND_LIMIT, delegated};
 use crate::model::settings::Settings;
 use crate::operations::status::Published;
@@ -48,6 +51,21 @@ pub(super) async fn run(client: &Client, node: &str, runtime: Option<&str>, subj
     )
     .await;
     findings.ok().and_then(Result::ok).unwrap_or_default()
+}
+
+/// Drops the failures if a NetworkPolicy may have caused them, as one that denies all traffic in every namespace does.
+pub(super) async fn excuse_policies(client: &Client, mut findings: Findings) -> Findings {
+    if findings.failure(|_| true).is_some() {
+        let (policies, first) = (
+            Api::<NetworkPolicy>::namespaced(client.clone(), NAMESPACE),
+            ListParams::default().limit(1),
+        );
+        if matches!(timeout(ROUND_LIMIT, policies.list(&first)).await, Ok(Ok(found)) if !found.items.is_empty())
+        {
+            findings.drop_failures();
+        }
+    }
+    findings
 }
 
 async fn ask(client: &Client, name: &str, subject: &Subject) -> anyhow::Result<Findings> {
