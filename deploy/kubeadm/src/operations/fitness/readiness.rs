@@ -9,11 +9,11 @@ use kube::{Api, Client, ResourceExt};
 use tokio::time::timeout;
 
 use super::ROUND_LIMIT;
-use crate::operations::status::observe;
 use crate::operations::status::verdict::Observations;
 
 /// A kubelet renews its Lease every 10 s. A Node stays ready for much longer after its machine has stopped.
 const HEARTBEAT_AGE_MAX: SignedDuration = SignedDuration::from_secs(20);
+const STEADY_AGE_MIN: SignedDuration = SignedDuration::from_secs(120);
 /// How many nodes an error names.
 const NAMED_MAX: usize = 5;
 
@@ -26,8 +26,12 @@ pub(crate) struct WentDown(String);
 pub(crate) struct Readiness(BTreeMap<String, Option<Timestamp>>);
 
 impl Readiness {
-    pub(crate) async fn measure(client: &Client) -> anyhow::Result<Self> {
-        Ok(Self::of(&Box::pin(observe::through_api(client)).await?))
+    /// Leaves out the nodes that have only just become ready. The change may be the cure for their flapping.
+    pub(crate) fn of_steady_nodes(seen: &Observations) -> Self {
+        let mut all = Self::of(seen);
+        all.0
+            .retain(|_, since| since.is_none_or(|time| seen.now.duration_since(time) >= STEADY_AGE_MIN));
+        all
     }
 
     pub(crate) fn of(seen: &Observations) -> Self {
@@ -122,6 +126,15 @@ mod tests {
         }
         before.restart(&node("True", 3));
         assert_eq!(before.compare(&[node("True", 3)]), Ok(()));
+    }
+
+    #[test]
+    fn node_is_steady_two_minutes_after_it_became_ready() {
+        let mut seen = seen(node("True", 1));
+        for expected in [false, false, true] {
+            seen.now += SignedDuration::from_secs(60);
+            assert_eq!(Readiness::of_steady_nodes(&seen).has("one"), expected);
+        }
     }
 
     #[test]

@@ -9,6 +9,7 @@ use crate::io::output::say;
 use crate::model::settings::Settings;
 use crate::operations::api;
 use crate::operations::fitness::readiness::{self, Readiness};
+use crate::operations::status::observe;
 use crate::render::units;
 
 /// Two heartbeats of a kubelet, and one look of the controller manager at them.
@@ -23,7 +24,11 @@ pub(super) struct Watch {
 impl Gate<'_> {
     /// Call this before anything changes.
     pub(crate) async fn watching_nodes_after(self, old: &Settings) -> Self {
-        let measured = async { Readiness::measure(&connect(old).await.ok()?).await.ok() };
+        let measured = async {
+            let client = connect(old).await.ok()?;
+            let seen = Box::pin(observe::through_api(&client)).await.ok()?;
+            Some(Readiness::of_steady_nodes(&seen))
+        };
         let extra = match node_flags(old) == node_flags(self.settings) {
             true => Duration::ZERO,
             false => HEARTBEATS_WATCH,
