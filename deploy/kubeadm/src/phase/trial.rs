@@ -1,6 +1,7 @@
 //! Has the components judge new settings before anything is stopped.
 
 use std::collections::BTreeSet;
+use std::net::ToSocketAddrs;
 use std::path::Path;
 use std::time::Duration;
 
@@ -33,6 +34,7 @@ pub(crate) fn require_start(old: &Settings, new: &Settings) -> anyhow::Result<()
         return Ok(());
     }
     refuse_other_runtime(old, new)?;
+    require_known_endpoint(old, new)?;
     let (bin_dir, is_new_release) = (layout::bin_dir()?, old.bin_dir != new.bin_dir);
     let [old, new] = [old, new].map(|settings| Settings {
         bin_dir: bin_dir.clone(),
@@ -121,6 +123,17 @@ fn unit_named(settings: &Settings, name: &str) -> Option<Unit> {
         .ok()?
         .into_iter()
         .find(|unit| unit.name == name)
+}
+
+/// Only the health gate tries the API there, and a preview or a single phase has none.
+fn require_known_endpoint(old: &Settings, new: &Settings) -> anyhow::Result<()> {
+    let endpoint = new.endpoint();
+    if new.node.control_plane && endpoint != old.endpoint() {
+        let resolved = endpoint.to_socket_addrs();
+        resolved
+            .with_context(|| format!("controlPlaneEndpoint is {endpoint}, which this node cannot resolve"))?;
+    }
+    Ok(())
 }
 
 /// The eviction signals that the kubelet's check has logged as being below their thresholds.
