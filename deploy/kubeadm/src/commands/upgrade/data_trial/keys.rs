@@ -58,7 +58,8 @@ impl fmt::Display for Provider {
 pub(super) enum UnsafeKeys {
     #[error(
         "encryption-provider-config: {new} cannot read {resource}, which are now written with {current} of {old}. \
-         Copy that provider unchanged into the new file, in first place"
+         Copy that provider unchanged into the new file, in first place. If it is lost for good, edit the file in \
+         use, and restart the API servers yourself"
     )]
     Dropped {
         resource: String,
