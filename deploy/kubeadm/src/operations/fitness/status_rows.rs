@@ -92,12 +92,13 @@ impl ClusterRows {
         Self(rows.collect())
     }
 
-    pub(crate) fn compare(&self, seen: &Observations) -> anyhow::Result<()> {
+    /// An optional add-on of a new release may report a fault that was there before.
+    pub(crate) fn compare(&self, seen: &Observations, is_new_release: bool) -> anyhow::Result<()> {
+        let is_excused = |row: &str| is_external(row) || (is_new_release && units::optional::is_unit(row));
         for (name, node) in Verdict::of(seen).nodes {
             let Some(before) = self.0.get(&name) else { continue };
             let mut problems = node.report.problems.into_iter();
-            if let Some((row, text)) = problems.find(|(row, _)| !is_external(row) && !before.0.contains(row))
-            {
+            if let Some((row, text)) = problems.find(|(row, _)| !is_excused(row) && !before.0.contains(row)) {
                 return Err(anyhow::Error::new(Regression::Problem(row, text)).context(name));
             }
         }
@@ -157,9 +158,13 @@ mod tests {
     fn rollout_fails_on_any_new_row_of_a_watched_node() {
         let (healthy, broken) = (seen(CURRENT, "backup"), seen(CURRENT, "check/endpoint"));
         let before = ClusterRows::of(&healthy, |_| true);
-        before.compare(&healthy).unwrap();
-        before.compare(&broken).unwrap_err();
-        ClusterRows::of(&healthy, |_| false).compare(&broken).unwrap();
+        before.compare(&healthy, false).unwrap();
+        before.compare(&broken, true).unwrap_err();
+        ClusterRows::of(&healthy, |_| false)
+            .compare(&broken, false)
+            .unwrap();
+        let addon = seen(CURRENT, INGRESS.unit);
+        assert!(before.compare(&addon, false).is_err() && before.compare(&addon, true).is_ok());
     }
 
     #[test]

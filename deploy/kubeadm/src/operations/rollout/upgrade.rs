@@ -19,6 +19,7 @@ use crate::host::package::{self, Unpacked};
 use crate::host::scratch::Scratch;
 use crate::io::output::{say, warn};
 use crate::io::{files, process, stream};
+use crate::model::addons;
 use crate::model::cluster::Cluster;
 use crate::model::configuration::{Configuration, Period};
 use crate::model::local_settings::{self, LocalSettings};
@@ -305,11 +306,16 @@ impl Procedure<Machine> for ClusterUpgrade<'_> {
             .for_part(&self.members, batch.positions.clone(), step)
             .await?;
         self.has_passed_first = true;
-        Box::pin(self.require_nodes_ready(batch))
-            .await
-            .context(Ending::Partial)?;
+        let is_judged = !self.removes_addon()?;
+        if is_judged {
+            Box::pin(self.require_nodes_ready(batch))
+                .await
+                .context(Ending::Partial)?;
+        }
         if batch.positions.end == self.members.len() {
-            Box::pin(self.require_status()).await?;
+            if is_judged {
+                Box::pin(self.require_status()).await?;
+            }
             // Only what has worked on all other nodes is left to run unattended.
             self.post_catch_up_orders().await?;
             say("rollout", "SUCCESS! The rollout is complete");
@@ -327,6 +333,15 @@ impl ClusterUpgrade<'_> {
             Some(error) => anyhow::bail!("cannot read the nodes: {error}"),
             None => Ok(seen),
         }
+    }
+
+    /// Without the pod network, kube-proxy or DNS, the nodes are unhealthy until the operator installs a replacement.
+    fn removes_addon(&self) -> anyhow::Result<bool> {
+        let (old, Some(file)) = (&self.rollout.settings.cluster, &self.request.file) else {
+            return Ok(false);
+        };
+        let kept = addons::enabled(&old.with(file)?);
+        Ok(addons::enabled(old).iter().any(|addon| !kept.contains(addon)))
     }
 
     async fn note_health(&mut self) -> anyhow::Result<()> {
@@ -358,7 +373,10 @@ impl ClusterUpgrade<'_> {
 
     async fn require_status(&self) -> anyhow::Result<()> {
         let limit = self.rollout.node_limit.min(PODS_LIMIT);
-        let compared = api::retry(limit, async || self.rows.compare(&self.look().await?)).await;
+        let compared = api::retry(limit, async || {
+            self.rows.compare(&self.look().await?, !self.packages.is_empty())
+        })
+        .await;
         compared.context(
             "the nodes keep the change, but 'kubeadm status' shows a problem that it did not show before",
         )
