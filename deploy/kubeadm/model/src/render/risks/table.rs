@@ -1,5 +1,8 @@
 //! Reads `classes.toml`, whose opening comment describes the format.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
