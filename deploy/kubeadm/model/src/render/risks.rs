@@ -48,7 +48,10 @@ pub fn of_change(old: &Settings, new: &Settings, host: &HostFacts) -> Verdict {
         let known = comparisons::within(&before, host);
         let mut found = comparisons::within(&after, host);
         found.retain(|mismatch| !known.contains(mismatch));
-        for mismatch in found.into_iter().chain(comparisons::across(&before, &after)) {
+        for mismatch in found
+            .into_iter()
+            .chain(comparisons::across(&before, &after, host))
+        {
             if mismatch.is_certain {
                 verdict.conflicts.push(mismatch.text);
             } else {
@@ -98,10 +101,10 @@ fn refusal(found: &Difference) -> String {
 /// One warning for each risk. Values are left to the list of changes, which hides the secret ones.
 fn announcements(differences: &[Difference]) -> Vec<String> {
     let mut by_risk: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
-    for found in differences
-        .iter()
-        .filter(|found| !found.entry.is_safe(&found.new))
-    {
+    let is_risky = |Difference { entry, old, new, .. }: &&Difference| {
+        !entry.is_safe(new) || (entry.row.both_ways && !entry.is_safe(old))
+    };
+    for found in differences.iter().filter(is_risky) {
         let row: &Row = found.entry.row;
         if let Some(risk) = row.risk.as_deref() {
             let back = row.back.as_deref().unwrap_or(USUAL_WAY_BACK);

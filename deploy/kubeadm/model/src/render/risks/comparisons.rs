@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use ipnet::IpNet;
 
 use super::HostFacts;
-use super::resulting::{API_SERVER, CONTROLLERS, KUBELET, PROXY, Resulting, STORE};
+use super::resulting::{API_SERVER, CONTROLLERS, KUBEADM, KUBELET, PROXY, Resulting, STORE};
 use super::table::seconds;
 use crate::model::addons::{DNS, NETWORK, optional};
 
@@ -55,14 +55,17 @@ pub(super) fn within(all: &Resulting, host: &HostFacts) -> Vec<Mismatch> {
     node_port_addresses(all, host, &mut found);
     node_port_range(all, &mut found);
     pod_limit(all, host, &mut found);
+    audit_retention(all, &mut found);
     found.0
 }
 
 /// The mismatches between new settings and what the old ones have left in the cluster.
-pub(super) fn across(old: &Resulting, new: &Resulting) -> Vec<Mismatch> {
+pub(super) fn across(old: &Resulting, new: &Resulting, host: &HostFacts) -> Vec<Mismatch> {
     let mut found = Found::default();
     tokens(old, new, &mut found);
     controllers(old, new, &mut found);
+    lost_thresholds(old, new, &mut found);
+    lost_entrances(old, new, host, &mut found);
     if let (Some(was), Some(is)) = (node_ports(old), node_ports(new))
         && (is.start() > was.start() || is.end() < was.end())
     {
@@ -155,8 +158,9 @@ fn ranges(all: &Resulting, found: &mut Found) {
                 given.iter().any(|network| network.contains(&range))
             };
             if !given.is_empty() && !fits {
+                // Another pod network may have a pool of its own.
                 found.add(
-                    index == 0,
+                    index == 0 && (assigns || all.runs(NETWORK.unit)),
                     format!(
                         "{program} {name} is {}, but {field} has {range}, from which the addresses in use come",
                         texts.join(",")
@@ -342,9 +346,67 @@ fn pod_limit(all: &Resulting, host: &HostFacts, found: &mut Found) {
         .and_then(|text| text.parse::<usize>().ok());
     if let Some(limit) = limit.filter(|limit| (1..host.pods).contains(limit)) {
         found.doubt(format!(
-            "kubelet maxPods is {limit}, but this node has {} pods, including finished ones: it would reject the \
-             running pods beyond the limit",
+            "kubelet maxPods is {limit}, but this node has {} pods, including finished ones: replacements for \
+             those beyond the limit would not fit",
             host.pods
+        ));
+    }
+}
+
+fn audit_retention(all: &Resulting, found: &mut Found) {
+    let is_unlimited = |flag: &str| all.value(API_SERVER, flag) == Some("0");
+    if let Some(path) = all
+        .value(API_SERVER, "--audit-log-path")
+        .filter(|path| path.starts_with('/'))
+        && is_unlimited("--audit-log-maxage")
+        && is_unlimited("--audit-log-maxbackup")
+    {
+        found.doubt(format!(
+            "{API_SERVER} --audit-log-path is {path}, but neither --audit-log-maxage nor --audit-log-maxbackup is \
+             set: the logs would fill the disk"
+        ));
+    }
+}
+
+fn lost_thresholds(old: &Resulting, new: &Resulting, found: &mut Found) {
+    for signal in ["memory.available", "nodefs.available"] {
+        let has_it = |all: &Resulting| {
+            !all.has_below(KUBELET, "evictionHard")
+                || all.value(KUBELET, "mergeDefaultEvictionSettings") == Some("true")
+                || all.value(KUBELET, &format!("evictionHard.{signal}")).is_some()
+        };
+        if has_it(old) && !has_it(new) {
+            found.doubt(format!(
+                "kubelet evictionHard lacks {signal}, but replaces the default thresholds: pods could use all of it; \
+                 list it, or set mergeDefaultEvictionSettings"
+            ));
+        }
+    }
+}
+
+/// The names and addresses at which clients outside the cluster would no longer be served.
+fn lost_entrances(old: &Resulting, new: &Resulting, host: &HostFacts, found: &mut Found) {
+    let kept = new.list(KUBEADM, "apiServer.certSANs");
+    for name in old.list(KUBEADM, "apiServer.certSANs") {
+        if !kept.contains(&name) {
+            found.doubt(format!(
+                "apiServer.certSANs had {name}, but no longer does: clients that use it may refuse the certificate"
+            ));
+        }
+    }
+    let serves = |all: &Resulting, address: &IpAddr| {
+        let listed = networks(all.list(PROXY, "nodePortAddresses"));
+        listed.iter().any(|network| network.contains(address))
+    };
+    let is_lost = |address: &&IpAddr| {
+        !address.is_loopback()
+            && **address != new.settings.node.address
+            && serves(old, address)
+            && !serves(new, address)
+    };
+    if let Some(address) = host.addresses.iter().find(is_lost).filter(|_| new.runs(PROXY)) {
+        found.doubt(format!(
+            "kube-proxy nodePortAddresses covered {address}, but no longer does: node ports would not answer there"
         ));
     }
 }

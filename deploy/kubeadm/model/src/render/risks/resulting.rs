@@ -83,6 +83,15 @@ impl<'a> Resulting<'a> {
         }
     }
 
+    /// Whether any field below `parent` is given.
+    pub(super) fn has_below(&self, program: &str, parent: &str) -> bool {
+        let mut names = self.programs.get(program).into_iter().flat_map(BTreeMap::keys);
+        names.any(|name| {
+            name.strip_prefix(parent)
+                .is_some_and(|rest| rest.starts_with('.'))
+        })
+    }
+
     /// The value of a setting that takes one.
     pub(super) fn value(&self, program: &str, name: &str) -> Option<&str> {
         self.values(program, name).pop()
@@ -255,8 +264,8 @@ fn add_fields(path: &str, field: &Value, values: &mut Values) {
         Value::Array(all) => Vec::from_iter(all.iter().map(text)).join(","),
         _ => text(field),
     };
-    // Go's tools print these for unset fields. An empty `resolvConf` leaves pods without the host's resolvers.
-    if !matches!(given.as_str(), "" | "0s") || path == "resolvConf" {
+    // Go's tools print these for unset fields. For these two fields, an empty value turns the feature off.
+    if !matches!(given.as_str(), "" | "0s") || matches!(path, "resolvConf" | "enforceNodeAllocatable") {
         values.insert(path.to_owned(), vec![given]);
     }
 }

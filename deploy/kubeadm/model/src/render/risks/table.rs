@@ -30,6 +30,8 @@ pub(super) struct Row {
     pub(super) why: Option<String>,
     pub(super) risk: Option<String>,
     pub(super) back: Option<String>,
+    #[serde(default)]
+    pub(super) both_ways: bool,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq)]

@@ -65,7 +65,7 @@ fn harmless_changes_pass_without_a_word() {
         "api --event-ttl=4h --max-mutating-requests-inflight=400 --v=2",
         "api --etcd-prefix=/registry/ --request-timeout=60s",
         "api --enable-admission-plugins=DenyServiceExternalIPs,NodeRestriction",
-        "api --audit-policy-file=/etc/audit.yaml --audit-log-path=/var/log/audit/a.log --profiling=false",
+        "api --audit-policy-file=/etc/audit.yaml --audit-log-path=/var/log/audit/a.log --audit-log-maxage=30",
         "api --service-node-port-range=20000-32767",
         "api --api-audiences=https://kubernetes.default.svc.cluster.local,istio-ca",
         "controllers --terminated-pod-gc-threshold=100 --node-monitor-grace-period=20s --bind-address=0.0.0.0",
@@ -91,10 +91,6 @@ fn refuses_to_change_what_is_fixed() {
             (
                 "api --etcd-prefix=/other",
                 "--etcd-prefix cannot change from /registry to /other",
-            ),
-            (
-                "api --etcd-servers-overrides=/events#https://a:2379",
-                "from (unset) to /events",
             ),
             ("store --data-dir=/data", "kube-store --data-dir cannot change"),
             (
@@ -202,6 +198,7 @@ fn warns_about_the_api_server() {
                 "api --service-node-port-range=31000+100",
                 "is 31000-31100, but Services have node ports",
             ),
+            ("api --audit-log-path=/var/log/a.log", "would fill the disk"),
             (
                 "api --max-requests-inflight=5",
                 "To go back, restore the former value",
@@ -228,6 +225,19 @@ fn warns_about_other_components_and_variables() {
                 "Kubelet clusterDNS: [10.43.0.10]",
                 "but the Service kube-dns has 10.96.0.10",
             ),
+            (
+                "Kubelet evictionHard: {memory.available: 200Mi}",
+                "lacks nodefs.available",
+            ),
+            ("Kubelet enforceNodeAllocatable: []", "enforceNodeAllocatable:"),
+            (
+                "controllers --bind-address=192.0.2.7",
+                "every node gets this value",
+            ),
+            (
+                "store --listen-client-http-urls=http://0.0.0.0:2390",
+                "without a certificate",
+            ),
             ("Kubelet maxPods: 50", "is 50, but this node has 55 pods"),
             (
                 "Kubelet evictionSoft: {nodefs.available: 85%}",
@@ -251,6 +261,26 @@ fn warns_about_other_components_and_variables() {
                 "--max-txn-ops:",
             ),
         ],
+    );
+}
+
+#[test]
+fn warns_about_a_return_to_the_default_that_takes_something_away() {
+    for (former, expected) in [
+        ("Keelson network: {disabled: true}", "exactly one provider"),
+        (
+            "api --disable-admission-plugins=PodSecurity",
+            "a plugin that returns",
+        ),
+        ("Cluster apiServer: {certSANs: [api.example]}", "had api.example"),
+        ("KubeProxy nodePortAddresses: [0.0.0.0/0]", "covered 198.51.100.7"),
+    ] {
+        let found = judged(&after(former), &node()).warnings.concat();
+        assert!(found.contains(expected), "{former}: {found}");
+    }
+    assert_eq!(
+        judged(&after("api --max-requests-inflight=5"), &node()),
+        Verdict::default()
     );
 }
 

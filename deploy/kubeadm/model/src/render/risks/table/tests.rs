@@ -192,11 +192,14 @@ fn page_row(row: &'static Row) -> String {
     let notes = notes
         .into_iter()
         .filter_map(|(head, text)| Some(format!("{head} {}.", text.as_ref()?)));
+    let on_return = row
+        .both_ways
+        .then(|| "The return to those values warns too.".to_owned());
     format!(
         "| {} | {} | {} |\n",
         Vec::from_iter(row.of.split_whitespace()).join(", "),
         Vec::from_iter(settings).join(", "),
-        Vec::from_iter(notes).join(" ")
+        Vec::from_iter(notes.chain(on_return)).join(" ")
     )
 }
 
