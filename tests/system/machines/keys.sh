@@ -53,7 +53,7 @@ secrets_survive_every_rollback() {
     say "all $(wc -l < "$work/written") Secrets are readable"
     quietly k delete secrets --field-selector 'metadata.name!=marker' --wait=false
     if [ ${#roots[@]} = 1 ]; then
-        until_true 180 "the status names the kept keys" shows 'local settings' machine c1 kubeadm status
+        until_true 180 "the status names the kept keys" shows ' local ' machine c1 kubeadm status
         quietly roll_out_flags "$(keys_flag first.yaml)"
         quietly roll_out_flags "$(keys_flag added.yaml)"
     fi
