@@ -11,7 +11,7 @@ use super::store_log;
 use crate::io::files;
 use crate::io::output::warn;
 use crate::model::addons::optional::{LOCAL_STORAGE, LOGS, Optional};
-use crate::model::configuration::{Arg, Volume, flag_value, parse_flags};
+use crate::model::configuration::{Arg, Volume, flag_value, parse_flags, path_on_host};
 use crate::model::layout::Layout;
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
@@ -164,16 +164,10 @@ fn audit_log(settings: &Settings) -> Option<(PathBuf, Option<&Volume>)> {
         .filter(|path| settings.node.control_plane && path.is_absolute())?;
     // The supervisor mounts no volumes.
     let is_mounted = settings.manager != ServiceManager::Supervisor;
-    let volumes = server.extra_volumes.iter();
-    let innermost = volumes
-        .filter(|volume| is_mounted && seen.starts_with(&volume.mount_path))
-        .max_by_key(|volume| volume.mount_path.len());
-    let Some(volume) = innermost else {
-        return Some((seen, None));
-    };
-    let mut path = PathBuf::from(&volume.host_path);
-    path.extend(seen.strip_prefix(&volume.mount_path).ok()?);
-    Some((path, Some(volume)))
+    match path_on_host(&server.extra_volumes, &seen).filter(|_| is_mounted) {
+        Some((path, volume)) => Some((path, Some(volume))),
+        None => Some((seen, None)),
+    }
 }
 
 /// The trial of new settings cannot see this, because it writes its audit log elsewhere.

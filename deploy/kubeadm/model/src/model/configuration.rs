@@ -5,6 +5,7 @@ mod doubtful;
 mod migrate;
 mod types;
 pub mod validate;
+mod volumes;
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -20,6 +21,7 @@ use super::{later_settings, merge};
 pub use args::{flag_value, merge_flags, parse_flags, split_flags};
 pub use migrate::to_current;
 pub use types::*;
+pub use volumes::path_on_host;
 
 const API_VERSION: &str = "kubeadm.k8s.io/v1beta4";
 /// The API version of the kinds that upstream does not have.

@@ -1,12 +1,12 @@
 //! The flags of a unit, with the paths that its extra volumes have on the host. A replica runs outside the sandbox.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::Context;
 use serde_json::Value;
 
 use crate::io::{files, yaml};
-use crate::model::configuration::{Arg, Volume, flag_value, parse_flags};
+use crate::model::configuration::{Arg, Volume, flag_value, parse_flags, path_on_host};
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
 use crate::render::units;
@@ -84,17 +84,10 @@ fn on_host(volumes: &[Volume], text: &str) -> String {
         Some(path) => (SOCKET_SCHEME, Path::new(path)),
         None => ("", Path::new(text)),
     };
-    let within = volumes
-        .iter()
-        .filter_map(|volume| Some((volume, seen.strip_prefix(&volume.mount_path).ok()?)));
-    match within.max_by_key(|(volume, _)| volume.mount_path.len()) {
-        Some((volume, rest)) if seen.is_absolute() => {
-            let mut path = PathBuf::from(&volume.host_path);
-            path.extend(rest);
-            format!("{scheme}{}", path.display())
-        }
-        _ => text.to_owned(),
-    }
+    path_on_host(volumes, seen).map_or_else(
+        || text.to_owned(),
+        |(path, _)| format!("{scheme}{}", path.display()),
+    )
 }
 
 #[cfg(test)]

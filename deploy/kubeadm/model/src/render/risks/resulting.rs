@@ -1,14 +1,14 @@
 //! What each program gets from a node's settings, after defaults, extra arguments, patches, variables and volumes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde_json::{Value, json};
 
 use super::table::{self, Entry};
 use crate::io::{files, yaml};
 use crate::model::addons::{self, optional};
-use crate::model::configuration::{Arg, Volume, parse_flags};
+use crate::model::configuration::{Arg, parse_flags, path_on_host};
 use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
 use crate::render::objects;
@@ -167,7 +167,7 @@ fn of_unit(settings: &Settings, unit: &Unit) -> Values {
         && let Some(sandbox) = &unit.sandbox
     {
         for flag in &mut flags {
-            if let Some(path) = on_host(&sandbox.volumes, Path::new(&flag.value)) {
+            if let Some((path, _)) = path_on_host(&sandbox.volumes, Path::new(&flag.value)) {
                 flag.value = path.display().to_string();
             }
         }
@@ -198,17 +198,6 @@ fn of_unit(settings: &Settings, unit: &Unit) -> Values {
         _ => {}
     }
     values
-}
-
-/// The host's file behind a path in a volume.
-fn on_host(volumes: &[Volume], seen: &Path) -> Option<PathBuf> {
-    let around = volumes
-        .iter()
-        .filter(|volume| seen.is_absolute() && seen.starts_with(&volume.mount_path));
-    let innermost = around.max_by_key(|volume| volume.mount_path.len())?;
-    let mut path = PathBuf::from(&innermost.host_path);
-    path.extend(seen.strip_prefix(&innermost.mount_path).ok()?);
-    Some(path)
 }
 
 fn of_flags(program: &str, flags: Vec<Arg>) -> Values {
