@@ -13,7 +13,7 @@ write_keys() {
 
 roll_out_flags() {
     echo "{apiVersion: kubeadm.k8s.io/v1beta4, kind: ClusterConfiguration, apiServer: {extraArgs: [$1]}}" > "$programs/keys.yaml"
-    machine c1 kubeadm upgrade cluster --yes --config $shared/keys.yaml --health-timeout "${2:-2m}"
+    machine c1 kubeadm upgrade cluster --yes --config "$shared/keys.yaml" --health-timeout "${2:-2m}"
 }
 keys_flag() { echo "{name: encryption-provider-config, value: /etc/kubernetes/$1}"; }
 
