@@ -216,12 +216,7 @@ pub fn advertised(options: &Options) -> std::net::IpAddr {
         .serving
         .advertise_address
         .or(listening)
-        .unwrap_or_else(|| {
-            let route = std::net::UdpSocket::bind("0.0.0.0:0").and_then(|socket| {
-                // Nothing is sent: connecting a datagram socket only looks up the route.
-                socket.connect("192.0.2.1:9")?;
-                socket.local_addr()
-            });
-            route.map_or(std::net::Ipv4Addr::LOCALHOST.into(), |address| address.ip())
-        })
+        .or_else(|| keelson_base::host::default_address(false))
+        .or_else(|| keelson_base::host::default_address(true))
+        .unwrap_or(std::net::Ipv4Addr::LOCALHOST.into())
 }

@@ -48,16 +48,8 @@ pub fn slice_name(node: &str, address: &IpAddr) -> String {
 
 /// Without those that no endpoint may have.
 fn interface_addresses() -> BTreeSet<IpAddr> {
-    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let addresses = interfaces.filter_map(|interface| {
-        let address = interface.address?;
-        match (address.as_sockaddr_in(), address.as_sockaddr_in6()) {
-            (Some(v4), _) if !v4.ip().is_link_local() => Some(IpAddr::V4(v4.ip())),
-            (_, Some(v6)) if !v6.ip().is_unicast_link_local() => Some(IpAddr::V6(v6.ip())),
-            _ => None,
-        }
-    });
-    addresses.filter(|address| !address.is_loopback()).collect()
+    let all = keelson_base::host::addresses().into_iter().flatten();
+    all.filter(|own| own.is_routable()).map(|own| own.ip).collect()
 }
 
 impl Publication<'_> {

@@ -399,7 +399,7 @@ async fn listing_problem<T>(
 
 /// Pods and the API server cannot reach a node that has lost its address.
 fn address_problem(address: IpAddr) -> Option<String> {
-    (!machine::has_address(address)).then(|| {
+    (!keelson_base::host::has_address(address)).then(|| {
         format!(
             "no interface has the node's address {address}; if it has changed, run `kubeadm repair address`"
         )

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::{IpAddr, UdpSocket};
+use std::net::IpAddr;
+
+use keelson_base::host;
 
 /// Static facts about the machine.
 #[derive(Clone, Debug, Default)]
@@ -79,34 +81,19 @@ fn os_image(release: &str) -> String {
 
 /// The machine's host name, lower case, as upstream names nodes.
 pub fn hostname() -> String {
-    keelson_base::host::node_name().unwrap_or_default()
+    host::node_name().unwrap_or_default()
 }
 
 /// The source address of the default route, in the preferred family if the host has one.
 pub fn default_address(prefer_ipv6: bool) -> Option<IpAddr> {
-    let mut routes = [
-        ("0.0.0.0:0", "192.0.2.1:9"),
-        ("0.0.0.0:0", "10.255.255.255:9"),
-        ("[::]:0", "[2001:db8::1]:9"),
-    ];
-    routes.rotate_right(usize::from(prefer_ipv6));
-    routes.into_iter().find_map(|(local, remote)| {
-        // Connecting a datagram socket sends nothing: it only makes the kernel choose a source address.
-        let socket = UdpSocket::bind(local).ok()?;
-        socket.connect(remote).ok()?;
-        Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_unspecified())
-    })
-}
-
-/// Whether an interface has the address. True if the interfaces cannot be listed.
-pub(crate) fn has_address(address: IpAddr) -> bool {
-    let ip = |interface: nix::ifaddrs::InterfaceAddress| {
-        let found = interface.address?;
-        let v4 = found.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
-        v4.or_else(|| found.as_sockaddr_in6().map(|v6| v6.ip().into()))
-    };
-    address.is_loopback()
-        || nix::ifaddrs::getifaddrs().map_or(true, |all| all.filter_map(ip).any(|own| own == address))
+    // A host without a default route may still have a route to its private network.
+    let ipv4 = || host::default_address(false).or_else(|| host::source_towards([10, 255, 255, 255].into()));
+    let ipv6 = || host::default_address(true);
+    if prefer_ipv6 {
+        ipv6().or_else(ipv4)
+    } else {
+        ipv4().or_else(ipv6)
+    }
 }
 
 pub(super) fn huge_pages(directory: &std::path::Path) -> BTreeMap<i64, i64> {

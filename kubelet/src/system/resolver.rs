@@ -1,16 +1,13 @@
 //! Reads the node's resolver configuration for use in pods.
 
+use keelson_base::host::{self, SYSTEM_RESOLVER_FILE};
 use keelson_proto::cri::v1::DnsConfig;
 use std::io;
-
-const SYSTEM: &str = "/etc/resolv.conf";
-/// The servers that systemd-resolved forwards to.
-const RESOLVED_UPLINKS: &str = "/run/systemd/resolve/resolv.conf";
-const RESOLVED_STUBS: [&str; 2] = ["127.0.0.53", "127.0.0.54"];
+use std::path::Path;
 
 /// Reads the file that `resolvConf` names; the empty name means no file.
 ///
-/// Without the setting, systemd-resolved's stub is bypassed, because pods cannot reach the host's loopback.
+/// Without the setting, it reads the file of the machine's real resolvers.
 pub fn read(configured: Option<&str>) -> io::Result<DnsConfig> {
     choose(configured, |path| std::fs::read_to_string(path))
 }
@@ -27,7 +24,8 @@ fn allow_missing_system_file(
 ) -> io::Result<DnsConfig> {
     match outcome {
         Err(error)
-            if error.kind() == io::ErrorKind::NotFound && configured.is_none_or(|path| path == SYSTEM) =>
+            if error.kind() == io::ErrorKind::NotFound
+                && configured.is_none_or(|path| path == SYSTEM_RESOLVER_FILE) =>
         {
             tracing::warn!(%error, "new pods get none of the node's resolvers until the file exists");
             Ok(DnsConfig::default())
@@ -36,39 +34,30 @@ fn allow_missing_system_file(
     }
 }
 
-fn choose(configured: Option<&str>, read: impl Fn(&str) -> io::Result<String>) -> io::Result<DnsConfig> {
-    let parse = |path: &str| match read(path) {
+fn choose(configured: Option<&str>, read: impl Fn(&Path) -> io::Result<String>) -> io::Result<DnsConfig> {
+    let path = match configured {
+        Some("") => return Ok(DnsConfig::default()),
+        Some(path) => Path::new(path),
+        None => host::resolver_file(),
+    };
+    match read(path) {
         Ok(text) => Ok(parse_resolv_conf(&text)),
         Err(error) => Err(io::Error::new(
             error.kind(),
-            format!("cannot read {path}: {error}"),
+            format!("cannot read {}: {error}", path.display()),
         )),
-    };
-    match configured {
-        Some("") => Ok(DnsConfig::default()),
-        Some(path) => parse(path),
-        None => {
-            let system = parse(SYSTEM)?;
-            let is_stub = system
-                .servers
-                .iter()
-                .any(|server| RESOLVED_STUBS.contains(&server.as_str()));
-            Ok(if is_stub {
-                parse(RESOLVED_UPLINKS).unwrap_or(system)
-            } else {
-                system
-            })
-        }
     }
 }
 
 /// Reads a resolv.conf: nameservers, the last `search` line, and the last value of each option.
 pub fn parse_resolv_conf(text: &str) -> DnsConfig {
-    let mut dns = DnsConfig::default();
+    let mut dns = DnsConfig {
+        servers: host::nameservers(text).map(str::to_owned).collect(),
+        ..DnsConfig::default()
+    };
     for line in text.lines() {
         let mut words = line.split_whitespace();
         match words.next() {
-            Some("nameserver") => dns.servers.extend(words.next().map(str::to_owned)),
             Some("search" | "domain") => {
                 dns.searches = words
                     .filter(|w| *w != ".")
@@ -93,20 +82,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bypasses_the_systemd_resolved_stub_unless_configured() {
-        for (configured, system, expected) in [
-            (None, "127.0.0.53", "192.0.2.1"),
-            (None, "192.0.2.2", "192.0.2.2"),
-            (Some(SYSTEM), "127.0.0.53", "127.0.0.53"),
-        ] {
-            let read = |path: &str| {
-                Ok(format!(
-                    "nameserver {}",
-                    if path == SYSTEM { system } else { "192.0.2.1" }
-                ))
-            };
-            assert_eq!(choose(configured, read).unwrap().servers, [expected]);
-        }
+    fn configured_file_is_used_even_if_it_names_the_stub() {
+        let read = |path: &Path| {
+            assert_eq!(path, Path::new(SYSTEM_RESOLVER_FILE));
+            Ok("nameserver 127.0.0.53".to_owned())
+        };
+        let found = choose(Some(SYSTEM_RESOLVER_FILE), read).unwrap();
+        assert_eq!(found.servers, ["127.0.0.53"]);
     }
 
     #[test]
@@ -115,7 +97,7 @@ mod tests {
             let outcome = choose(configured, |_| Err(io::ErrorKind::NotFound.into()));
             allow_missing_system_file(configured, outcome)
         };
-        for configured in [None, Some(SYSTEM)] {
+        for configured in [None, Some(SYSTEM_RESOLVER_FILE)] {
             assert_eq!(start(configured).unwrap(), DnsConfig::default());
         }
         let error = start(Some("/etc/pods.conf")).unwrap_err();

@@ -1,6 +1,14 @@
-//! The name of this machine.
+//! The one answer to each question about this machine: its name, its addresses and its resolvers.
+
+mod interfaces;
+mod resolvers;
 
 use std::io;
+
+pub use self::interfaces::{Address, addresses, default_address, has_address, source_towards};
+pub use self::resolvers::{
+    RESOLVED_STUBS, SYSTEM_RESOLVER_FILE, nameserver_address, nameservers, resolver_file,
+};
 
 /// The name as the kernel has it.
 ///

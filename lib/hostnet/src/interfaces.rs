@@ -1,4 +1,5 @@
-//! The addresses of the host's interfaces, read through rtnetlink.
+//! The addresses of the host's interfaces by index, for programs that change them through rtnetlink.
+//! To ask which addresses the machine has, use `keelson_base::host::addresses`.
 
 use futures::TryStreamExt;
 use ipnet::IpNet;

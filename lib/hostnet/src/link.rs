@@ -28,6 +28,7 @@ pub struct Link {
 }
 
 impl Link {
+    #[allow(clippy::disallowed_methods, reason = "reads link-layer addresses")]
     pub fn all() -> io::Result<Vec<Self>> {
         let links = nix::ifaddrs::getifaddrs()?.filter_map(|interface| {
             let address = *interface

@@ -1,7 +1,6 @@
 //! Observes the kernel and the distribution. Nothing is changed, but the kernel may load nftables' modules.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::path::Path;
 use std::process::Command;
 
@@ -165,19 +164,9 @@ fn absence(module: &str, kernel: &str) -> Option<Absence> {
 
 /// Each address with its interface and prefix length.
 pub fn addresses() -> Vec<(String, IpNet)> {
-    let ip = |address: Option<nix::sys::socket::SockaddrStorage>| -> Option<IpAddr> {
-        let address = address?;
-        let four = address.as_sockaddr_in().map(|four| four.ip().into());
-        four.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
-    };
-    let all = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    all.filter_map(|one| {
-        Some((
-            one.interface_name,
-            IpNet::with_netmask(ip(one.address)?, ip(one.netmask)?).ok()?,
-        ))
-    })
-    .collect()
+    let all = keelson_base::host::addresses().into_iter().flatten();
+    all.filter_map(|own| Some((own.interface, IpNet::new(own.ip, own.prefix_len).ok()?)))
+        .collect()
 }
 
 /// This machine's architecture, as Go and image indexes name it.

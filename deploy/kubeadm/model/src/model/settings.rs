@@ -1,11 +1,13 @@
 //! Everything that determines a node's files. It is recorded on the node for later commands and for the agent.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Taint;
+use keelson_base::host;
+pub use keelson_base::host::{has_address as is_assigned, source_towards};
 use serde::{Deserialize, Serialize};
 
 use crate::io::files;
@@ -146,7 +148,7 @@ impl Settings {
     /// Fills in what depends on the host: a second address, and whether the CA came without its key.
     pub fn inspect_host(&mut self) {
         if self.cluster.pod_cidr().contains(',') && self.node.second_address.is_none() {
-            self.node.second_address = route_source(self.node.address.is_ipv4());
+            self.node.second_address = host::default_address(self.node.address.is_ipv4());
         }
         self.node.external_ca = self.node.control_plane
             && self.layout.pki_file("ca.crt").exists()
@@ -217,21 +219,6 @@ pub fn nth_address(cidr: &str, n: u32) -> anyhow::Result<IpAddr> {
     }
 }
 
-/// Whether an interface of this machine has the address. A lack of descriptors or ports does not count as its loss.
-pub fn is_assigned(address: IpAddr) -> bool {
-    let is_foreign = |error: std::io::Error| {
-        let refusals = [
-            nix::libc::EADDRNOTAVAIL,
-            nix::libc::EAFNOSUPPORT,
-            nix::libc::EINVAL,
-        ];
-        error.raw_os_error().is_some_and(|code| refusals.contains(&code))
-    };
-    !address.is_unspecified()
-        && !address.is_multicast()
-        && !UdpSocket::bind((address, 0)).is_err_and(is_foreign)
-}
-
 #[derive(Debug, thiserror::Error)]
 #[error("{0} is no longer an address of this machine: run 'kubeadm repair address' first")]
 pub struct AddressLost(pub IpAddr);
@@ -247,27 +234,9 @@ pub fn require_address(settings: &Settings) -> anyhow::Result<()> {
 
 /// The source address of the default route, preferring IPv4.
 pub fn default_address() -> anyhow::Result<IpAddr> {
-    route_source(false).or_else(|| route_source(true)).context(
+    host::default_address(false).or_else(|| host::default_address(true)).context(
         "this host has no default route: name its address with --node-ip or --apiserver-advertise-address",
     )
-}
-
-/// The source address towards a reserved address, which only a default route covers.
-fn route_source(ipv6: bool) -> Option<IpAddr> {
-    source_towards(if ipv6 { "2001:2::1" } else { "198.18.0.1" }.parse().ok()?)
-}
-
-/// Asks the kernel which address it would send from. No packet is sent.
-pub fn source_towards(destination: IpAddr) -> Option<IpAddr> {
-    let socket = UdpSocket::bind(if destination.is_ipv6() {
-        "[::]:0"
-    } else {
-        "0.0.0.0:0"
-    })
-    .ok()?;
-    socket.connect((destination, 9)).ok()?;
-    Some(socket.local_addr().ok()?.ip())
-        .filter(|address| !matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local()))
 }
 
 /// The address from which this host reaches `HOST:PORT`, preferring IPv4. A local proxy reveals none.
@@ -281,7 +250,7 @@ pub fn source_towards_endpoint(endpoint: &str) -> Option<IpAddr> {
 
 /// The host's name in the form of a node's.
 pub fn default_node_name() -> anyhow::Result<String> {
-    Ok(keelson_base::host::node_name()?)
+    Ok(host::node_name()?)
 }
 
 #[cfg(test)]

@@ -9,7 +9,6 @@ use std::time::Duration;
 use anyhow::Context;
 use keelson_base::Shutdown;
 use keelson_client::election;
-use keelson_hostnet::interfaces;
 use keelson_hostnet::link::Link;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -57,7 +56,7 @@ async fn compete(settings: &Settings, address: Ipv4Addr, shutdown: Shutdown) -> 
 }
 
 async fn hold(settings: &Settings, address: Ipv4Addr, shutdown: &Shutdown) -> anyhow::Result<()> {
-    let held = Held::on_interface_of(settings, address).await?;
+    let held = Held::on_interface_of(settings, address)?;
     let lifetime = LEASE_SECONDS.to_string();
     while !shutdown.is_set() {
         held.ip("replace", &["valid_lft", &lifetime, "preferred_lft", &lifetime])?;
@@ -76,13 +75,11 @@ struct Held {
 }
 
 impl Held {
-    async fn on_interface_of(settings: &Settings, address: Ipv4Addr) -> anyhow::Result<Self> {
-        let addresses = interfaces::addresses(&interfaces::connect()?).await?;
-        let own = addresses
-            .iter()
-            .find(|(net, _)| net.addr() == settings.node.address);
-        let (_, index) = own.context("no interface has this node's address")?;
-        let link = Link::all()?.into_iter().find(|link| link.index == *index);
+    fn on_interface_of(settings: &Settings, address: Ipv4Addr) -> anyhow::Result<Self> {
+        let addresses = keelson_base::host::addresses().context("list this machine's addresses")?;
+        let own = addresses.iter().find(|own| own.ip == settings.node.address);
+        let own = own.context("no interface has this node's address")?;
+        let link = Link::all()?.into_iter().find(|link| link.name == own.interface);
         Ok(Self {
             address,
             link: link.context("this node's address is not on an Ethernet interface")?,

@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use keelson_hostnet::interfaces;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -123,8 +122,7 @@ pub(super) async fn run(socket: &str, subject: &Subject) -> Findings {
         let [sandbox, container] =
             cri::specifications(socket, super::trial_pod::NAMESPACE, &subject.uid).await?;
         let given = Given::of(&sandbox, &container).context("the runtime does not show the pod's files")?;
-        let own = interfaces::addresses(&interfaces::connect()?).await?;
-        let own = Vec::from_iter(own.iter().map(|(network, _)| network.addr()));
+        let own = Vec::from_iter(keelson_base::host::addresses()?.iter().map(|own| own.ip));
         let service = subject.service;
         tokio::task::spawn_blocking(move || try_all(&given, service, &own)).await?
     };
