@@ -3,7 +3,7 @@
 use std::io::{Error, ErrorKind, Result};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use hickory_proto::op::{Message, Query};
+use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::Name;
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -11,6 +11,7 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 use crate::limits::RESOLVER_TIMEOUT;
+use crate::reply;
 
 /// Bits of a header's third byte.
 const IS_RESPONSE: u8 = 0x80;
@@ -32,6 +33,16 @@ pub(crate) async fn exchange(
     } else {
         timeout(RESOLVER_TIMEOUT, ask_udp(resolver, request, &query)).await?
     }
+}
+
+/// Decodes a response. A truncated one may end inside a record, and then keeps only its question and its code.
+pub(crate) fn decode(response: &[u8], request: &Message) -> Result<Message> {
+    Message::from_vec(response).or_else(|error| match response {
+        [_, _, flags, code, ..] if flags & IS_TRUNCATED != 0 => {
+            Ok(reply::to(request, ResponseCode::from_low(code & 0x0f)).truncate())
+        }
+        _ => Err(Error::other(error)),
+    })
 }
 
 pub(crate) fn with_id(message: &[u8], id: u16) -> Vec<u8> {

@@ -34,10 +34,11 @@ pub struct Flags {
     /// Cluster IP of the kube-dns Service, which is created if it is missing.
     #[arg(long, default_value = "10.96.0.10")]
     pub cluster_dns: IpAddr,
-    /// File that lists the default upstream resolvers. Reloaded when it changes.
-    #[arg(long, default_value = "/etc/resolv.conf")]
+    /// File that lists the default upstream resolvers. Reloaded when it changes. If it is /etc/resolv.conf and
+    /// names systemd-resolved's stub, the servers behind the stub are used.
+    #[arg(long, default_value = keelson_base::host::SYSTEM_RESOLVER_FILE)]
     pub resolv_conf: PathBuf,
-    /// CIDRs of the clients that may query. Others get REFUSED.
+    /// CIDRs of the clients that may query, besides this machine and the other nodes. Others get REFUSED.
     #[arg(
         long,
         value_delimiter = ',',

@@ -5,7 +5,7 @@ use std::io::{Error, ErrorKind, Result};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Instant, SystemTime};
+use std::time::Instant;
 
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{RData, Record};
@@ -15,8 +15,9 @@ use crate::cache::{Cache, Kind};
 use crate::config::Config;
 use crate::exchange::{exchange, with_id};
 use crate::joined::Joined;
-use crate::limits::{RESOLVER_PENALTY, RESOLVERS_MAX, TTL};
+use crate::limits::{RESOLVER_PENALTY, TTL};
 use crate::metrics::CacheMetrics;
+use crate::resolver_file::ResolverFile;
 use crate::shares::Shares;
 
 /// A configuration with what was learned under it. Queries in flight keep the old one, so they cannot fill the new cache.
@@ -45,37 +46,24 @@ impl Generation {
 
 /// Resolves external names.
 pub struct Forwarder {
-    path: PathBuf,
+    file: ResolverFile,
     /// Our own addresses; forwarding to them would loop.
     own: HashSet<IpAddr>,
-    /// The modification time and nameservers of `path`.
-    read: Mutex<(Option<SystemTime>, Vec<SocketAddr>)>,
     shares: Shares,
     generation: Mutex<Arc<Generation>>,
     pub(crate) metrics: CacheMetrics,
 }
 
 impl Forwarder {
-    /// Reads `path` (a resolv.conf) when first asked.
+    /// Reads `path` (a resolv.conf) when first asked, and follows its changes.
     pub fn new(path: PathBuf, own: HashSet<IpAddr>) -> Self {
         Self {
-            path,
+            file: ResolverFile::new(path),
             own,
-            read: Mutex::default(),
             generation: Mutex::default(),
             shares: Shares::default(),
             metrics: CacheMetrics::default(),
         }
-    }
-
-    fn resolvers(&self) -> Vec<SocketAddr> {
-        let modified = std::fs::metadata(&self.path).and_then(|m| m.modified()).ok();
-        let mut read = self.read.lock();
-        if read.0 != modified || modified.is_none() {
-            let text = std::fs::read_to_string(&self.path).unwrap_or_default();
-            *read = (modified, nameservers(&text, &self.own));
-        }
-        read.1.clone()
     }
 
     /// Replaces the configuration and empties the cache.
@@ -134,7 +122,8 @@ impl Forwarder {
     ) -> Result<Vec<u8>> {
         let question = request.queries.first().ok_or(ErrorKind::InvalidInput)?;
         let configured = generation.config.resolvers(question.name());
-        let mut resolvers = configured.map_or_else(|| self.resolvers(), <[_]>::to_vec);
+        let mut resolvers =
+            configured.map_or_else(|| self.file.resolvers(&self.own, Instant::now()), <[_]>::to_vec);
         resolvers.retain(|resolver| resolver.port() != 53 || !self.own.contains(&resolver.ip()));
         generation.order(&mut resolvers, Instant::now());
         let mut last = Error::new(ErrorKind::NotFound, "no upstream resolver is configured");
@@ -169,18 +158,6 @@ fn respond(request: &Message, question: &Query, records: &[RData]) -> Result<Vec
         .filter(|data| data.record_type() == question.query_type());
     response.add_answers(matching.map(|data| Record::from_rdata(question.name().clone(), TTL, data.clone())));
     response.to_vec().map_err(Error::other)
-}
-
-/// The `nameserver` lines of a resolv.conf, without ourselves.
-fn nameservers(text: &str, own: &HashSet<IpAddr>) -> Vec<SocketAddr> {
-    let lines = text
-        .lines()
-        .filter_map(|line| line.trim().strip_prefix("nameserver"));
-    let ips = lines.filter_map(|rest| rest.split_whitespace().next()?.parse::<IpAddr>().ok());
-    ips.filter(|ip| !own.contains(ip))
-        .map(|ip| SocketAddr::new(ip, 53))
-        .take(RESOLVERS_MAX)
-        .collect()
 }
 
 #[cfg(test)]
@@ -274,14 +251,6 @@ mod tests {
                 .order(&mut resolvers, Instant::now() + RESOLVER_PENALTY);
             assert_eq!(resolvers, expected);
         }
-    }
-
-    #[test]
-    fn resolv_conf_excludes_own_addresses() {
-        let own = [IpAddr::from([10, 96, 0, 10])].into();
-        let text = "# nameserver 9.9.9.9\nnameserver 10.96.0.10\nnameserver 1.1.1.1 \nsearch x\nnameserver fd00::1\n";
-        let read: Vec<String> = nameservers(text, &own).iter().map(ToString::to_string).collect();
-        assert_eq!(read, ["1.1.1.1:53", "[fd00::1]:53"]);
     }
 
     fn query(name: &str) -> Message {

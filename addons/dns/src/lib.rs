@@ -13,14 +13,17 @@ pub mod server;
 pub mod answer;
 pub mod forward;
 
+mod clients;
 mod exchange;
 mod joined;
 mod metrics;
+mod resolver_file;
 
 mod cache;
 pub mod config;
 pub mod flags;
 pub mod publish;
+mod recent;
 mod reply;
 mod shares;
 mod standby;

@@ -35,3 +35,9 @@ pub const RESOLVER_PENALTY: Duration = Duration::from_secs(30);
 pub const CACHE_ENTRIES_MAX: usize = 4096;
 /// Longer queries are not cached.
 pub const CACHED_QUERY_BYTES_MAX: usize = 512;
+/// How long the machine's addresses and its resolvers are used before they are read again.
+pub(crate) const HOST_FACTS_AGE_MAX: Duration = Duration::from_secs(1);
+/// Addresses of one Node that are admitted as clients.
+pub(crate) const NODE_ADDRESSES_MAX: usize = 16;
+/// The least time between two log lines about refused clients.
+pub(crate) const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);

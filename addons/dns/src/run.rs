@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use anyhow::{Context, Result};
 use hickory_proto::rr::Name;
-use k8s_openapi::api::core::v1::{Namespace, Service};
+use k8s_openapi::api::core::v1::{Namespace, Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use keelson_base::Shutdown;
 use keelson_base::health::{self, Checks};
+use keelson_base::host;
 use keelson_base::metrics::Registry;
 use keelson_client::changes::{Change, changes, namespaced_key};
 use kube::runtime::watcher;
@@ -29,14 +30,12 @@ use crate::zone::{Key, ServiceFacts, SliceFacts, Zone};
 
 /// Kinds whose first list must be there before anything is answered.
 const KINDS: usize = 3;
-/// Where systemd-resolved listens on a host.
-const RESOLVED_STUB: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
 
 /// Runs until shutdown.
 pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     let node = match flags.node_name.clone() {
         Some(name) => name,
-        None => keelson_base::host::node_name()?,
+        None => host::node_name()?,
     };
     let domain = format!("{}.", flags.cluster_domain.trim_end_matches('.'));
     let domain = Name::from_ascii(&domain).with_context(|| format!("--cluster-domain {domain}"))?;
@@ -57,6 +56,9 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     clients.push(flags.node_ip.into());
     let server = Server::new(watched.zone.clone(), domain, forwarder, clients, &registry);
     let server = Arc::new(server);
+    if needs_nodes(&flags) {
+        follow_nodes(&client, server.clone());
+    }
     let mut sockets = Vec::new();
     for address in addresses {
         let context = || format!("cannot listen on {address}");
@@ -97,7 +99,28 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     Ok(())
 }
 
-/// The resolvers to which forwarding would loop. A pod listens on all of its addresses.
+/// Whether other nodes may query from outside the allowed ranges. They reach this node from the network of its address,
+/// so a cluster on a private network needs no watch of Nodes on every node.
+fn needs_nodes(flags: &Flags) -> bool {
+    !flags.no_publish && !flags.allow_from.iter().any(|net| net.contains(&flags.node_ip))
+}
+
+/// Admits the Nodes' addresses as clients. Queries do not wait for this watch.
+fn follow_nodes(client: &Client, server: Arc<Server>) {
+    let api = Api::all(keelson_client::without_managed_fields(client.clone()));
+    let mut nodes = changes::<Node>(api, watcher::Config::default(), namespaced_key);
+    tokio::spawn(async move {
+        while let Some(change) = nodes.next().await {
+            match change {
+                Change::Applied(node) => server.hosts.lock().set_node(&namespaced_key(&node), Some(&node)),
+                Change::Gone(key) => server.hosts.lock().set_node(&key, None),
+                Change::Synced => {}
+            }
+        }
+    });
+}
+
+/// The resolvers to which forwarding would loop. A wildcard listener, such as a pod's, has every local address.
 fn own_addresses(listeners: &[SocketAddr], cluster_ip: IpAddr) -> HashSet<IpAddr> {
     let mut own: HashSet<_> = listeners.iter().map(SocketAddr::ip).chain([cluster_ip]).collect();
     if listeners
@@ -107,8 +130,9 @@ fn own_addresses(listeners: &[SocketAddr], cluster_ip: IpAddr) -> HashSet<IpAddr
         own.extend([
             IpAddr::from(Ipv4Addr::LOCALHOST),
             IpAddr::from(Ipv6Addr::LOCALHOST),
-            IpAddr::from(RESOLVED_STUB),
         ]);
+        own.extend(host::RESOLVED_STUBS);
+        own.extend(host::addresses().into_iter().flatten().map(|address| address.ip));
     }
     own
 }
@@ -307,9 +331,24 @@ fn key(text: &str) -> Key {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
     use serde_json::{from_value, json};
 
     use super::*;
+
+    #[test]
+    fn watches_nodes_only_if_its_own_address_is_outside_the_allowed_ranges() {
+        for (arguments, expected) in [
+            ("--node-ip=10.0.0.2", false),
+            ("--node-ip=203.0.113.5", true),
+            ("--node-ip=2001:db8::5", true),
+            ("--node-ip=10.0.0.2 --allow-from=127.0.0.0/8", true),
+            ("--node-ip=0.0.0.0 --no-publish", false),
+        ] {
+            let flags = Flags::parse_from(std::iter::once("cluster-dns").chain(arguments.split(' ')));
+            assert_eq!(needs_nodes(&flags), expected, "{arguments}");
+        }
+    }
 
     #[test]
     fn slice_leaves_its_service_when_its_label_changes() {

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Instant;
 
-use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{DNSClass, Name, Record, RecordType};
 use ipnet::IpNet;
 use keelson_base::Shutdown;
 use keelson_base::listener::{self, Connection, Policy};
 use keelson_base::metrics::Registry;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -23,6 +23,8 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 use crate::answer::{Answer, Resolver};
+use crate::clients::{Hosts, Refusals};
+use crate::exchange::decode;
 use crate::forward::Forwarder;
 use crate::limits::{CONNECTIONS_MAX, IDLE, UDP_MAX};
 use crate::metrics::{QueryMetrics, Served};
@@ -41,9 +43,12 @@ pub struct Server {
     pub zone: Arc<RwLock<Zone>>,
     pub domain: Name,
     pub forwarder: Forwarder,
-    /// Clients that are answered; others are refused, so that nobody outside uses us against a third party.
+    /// Clients that are answered, besides `hosts`. Others are refused, so that nobody outside uses us against
+    /// a third party.
     pub clients: Vec<IpNet>,
     pub serial: AtomicU32,
+    pub(crate) hosts: Mutex<Hosts>,
+    refusals: Mutex<Refusals>,
     outcomes: Family<Outcome, Counter>,
     metrics: QueryMetrics,
 }
@@ -67,6 +72,8 @@ impl Server {
             forwarder,
             clients,
             serial: AtomicU32::new(1),
+            hosts: Mutex::default(),
+            refusals: Mutex::default(),
             outcomes,
             metrics: QueryMetrics::new(registry),
         }
@@ -129,21 +136,15 @@ impl Server {
                         self.count(by_tcp, ResponseCode::from_low(answer[3] & 0x0f));
                         return Some(answer);
                     }
-                    Ok(answer) => Message::from_vec(&answer).ok()?.truncate(),
+                    Ok(answer) => Message::from_vec(&answer)
+                        .unwrap_or_else(|_| reply::to(request, ResponseCode::from_low(answer[3] & 0x0f)))
+                        .truncate(),
                     Err(error) => self.failed(request, &error),
                 },
                 Answer::ForwardAlias { answers, target } => {
-                    match self
-                        .follow(client, answers, target, question.query_type(), by_tcp)
-                        .await
-                    {
-                        Ok(answers) => {
-                            let mut response = reply::to(request, ResponseCode::NoError);
-                            response.insert_answers(answers);
-                            response
-                        }
-                        Err(error) => self.failed(request, &error),
-                    }
+                    let question = Query::query(target, question.query_type());
+                    let followed = self.follow(request, answers, question, client, by_tcp).await;
+                    followed.unwrap_or_else(|error| self.failed(request, &error))
                 }
             },
         };
@@ -155,11 +156,7 @@ impl Server {
         request: &'a Message,
         client: IpAddr,
     ) -> std::result::Result<&'a Query, ResponseCode> {
-        if !self
-            .clients
-            .iter()
-            .any(|net| net.contains(&client.to_canonical()))
-        {
+        if !self.admits(client.to_canonical()) {
             return Err(ResponseCode::Refused);
         }
         if request.metadata.op_code != OpCode::Query {
@@ -170,6 +167,30 @@ impl Server {
             [_] => Err(ResponseCode::Refused),
             _ => Err(ResponseCode::FormErr),
         }
+    }
+
+    fn admits(&self, client: IpAddr) -> bool {
+        if self.clients.iter().any(|net| net.contains(&client)) {
+            return true;
+        }
+        let now = Instant::now();
+        let list_own = || {
+            Some(
+                keelson_base::host::addresses()
+                    .ok()?
+                    .iter()
+                    .map(|own| own.ip)
+                    .collect(),
+            )
+        };
+        if self.hosts.lock().contains(client, now, list_own) {
+            return true;
+        }
+        let due = self.refusals.lock().count(now);
+        if let Some(queries) = due {
+            tracing::warn!(latest_client = %client, queries, "refused queries from outside --allow-from");
+        }
+        false
     }
 
     fn answer(&self, question: &Query) -> Answer {
@@ -183,23 +204,33 @@ impl Server {
         .answer(question.name(), question.query_type())
     }
 
-    /// What a name outside the cluster has, behind the aliases that led there.
+    /// Asks the resolvers about the outside name that `aliases` lead to. The response has their code and TC bit, so
+    /// that the client can tell a failure or a partial answer from a name without addresses.
     async fn follow(
         &self,
+        request: &Message,
+        aliases: Vec<Record>,
+        question: Query,
         client: IpAddr,
-        mut answers: Vec<Record>,
-        target: Name,
-        kind: RecordType,
         by_tcp: bool,
-    ) -> Result<Vec<Record>> {
+    ) -> Result<Message> {
         let mut query = Message::query();
         query.metadata.recursion_desired = true;
-        query.add_query(Query::query(target, kind));
-        let query = query.to_vec().map_err(std::io::Error::other)?;
-        let answer = self.forwarder.ask_for(client, &query, by_tcp).await?;
-        let answer = Message::from_vec(&answer).map_err(std::io::Error::other)?;
-        answers.extend(answer.answers);
-        Ok(answers)
+        query.metadata.checking_disabled = request.metadata.checking_disabled;
+        query.add_query(question);
+        // A client without EDNS could not receive a larger answer by UDP.
+        if request.edns.is_some() {
+            let mut edns = Edns::new();
+            edns.set_max_payload(UDP_MAX);
+            query.set_edns(edns);
+        }
+        let packet = query.to_vec().map_err(std::io::Error::other)?;
+        let found = decode(&self.forwarder.ask_for(client, &packet, by_tcp).await?, &query)?;
+        let mut response = reply::to(request, found.metadata.response_code);
+        response.metadata.truncation = found.metadata.truncation;
+        response.add_answers(aliases.into_iter().chain(found.answers));
+        response.insert_authorities(found.authorities);
+        Ok(response)
     }
 
     fn failed(&self, request: &Message, error: &std::io::Error) -> Message {
@@ -289,8 +320,10 @@ async fn connection(server: &Server, mut stream: TcpStream, client: IpAddr) -> R
 }
 
 #[cfg(test)]
+mod alias_tests;
+
+#[cfg(test)]
 mod tests {
-    use hickory_proto::op::Edns;
     use serde_json::json;
 
     use super::*;
@@ -440,6 +473,14 @@ mod tests {
             None,
             "no question"
         );
+    }
+
+    #[tokio::test]
+    async fn answers_an_address_of_the_machine_outside_the_allowed_ranges() {
+        for client in ["127.0.0.1", "::ffff:127.0.0.1"] {
+            let answer = ask(&server(1), &query(DB, None), client, false).await;
+            assert_eq!(answer.answers.len(), 1, "{client}");
+        }
     }
 
     #[tokio::test]
