@@ -2,6 +2,8 @@
 //!
 //! More than 1000 addresses are cut off, not-ready ones first, and the object is annotated as over capacity.
 
+mod published;
+
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +12,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     EndpointAddress, EndpointPort, EndpointSubset, Endpoints, ObjectReference, Service,
 };
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use keelson_client::{Event, Informer, Key};
 use keelson_controller::{Action, Controller, Failure, Note, Plan, Queue};
@@ -37,16 +40,19 @@ pub fn start(context: &Context) {
     let services = context.informer::<Service>();
     let pods = context.cached_pods();
     let endpoints = context.informer::<Endpoints>();
+    let slices = context.informer::<EndpointSlice>();
     let queue = Queue::default();
     start_cleanup(context, &services, &endpoints);
     triggers::on_self(&services, &queue);
     backend::on_pods(&services, &pods, &queue);
+    published::follow(&slices, &queue);
     triggers::on_self(&endpoints, &queue);
     let workers = context.config.concurrent.endpoint_syncs;
     let controller = EndpointsController {
         services,
         pods,
         endpoints,
+        slices,
         trigger_times: TriggerTimes::default(),
     };
     context.run(Arc::new(controller), queue, SOURCE, workers);
@@ -101,6 +107,7 @@ struct EndpointsController {
     services: Informer<Service>,
     pods: Informer<CachedPod>,
     endpoints: Informer<Endpoints>,
+    slices: Informer<EndpointSlice>,
     trigger_times: TriggerTimes,
 }
 
@@ -115,12 +122,13 @@ impl Controller for EndpointsController {
             self.trigger_times.forget(key);
             return Plan::nothing();
         };
+        if !endpointslice::has_selector(&service) {
+            let slices = self.slices.by_index(published::INDEX, &key.to_string());
+            return published::reconcile(&service, &slices, current.as_deref());
+        }
         let mut pods = self.pods.list_namespace(&key.namespace);
         pods.retain(|pod| backend::selects(&service, pod));
         let plan = reconcile(&service, &pods, current.as_deref());
-        if !endpointslice::has_selector(&service) {
-            return plan;
-        }
         trigger_time::annotate(plan, self.trigger_times.next(&service, &pods))
     }
 }
@@ -140,13 +148,16 @@ fn is_ours(endpoints: &Endpoints) -> bool {
 }
 
 fn reconcile(service: &Service, selected: &[Arc<CachedPod>], current: Option<&Endpoints>) -> Plan {
-    if !endpointslice::has_selector(service) {
-        return Plan::nothing();
-    }
     let (subsets, truncated) = subsets(service, selected);
-    let mut wanted = current.cloned().unwrap_or_default();
-    wanted.metadata = wanted_meta(service, current, truncated);
-    wanted.subsets = (!subsets.is_empty()).then_some(subsets);
+    plan_write(wanted_meta(service, current, truncated), subsets, current)
+}
+
+/// Creates or updates the Endpoints, unless they have this content.
+fn plan_write(metadata: ObjectMeta, subsets: Vec<EndpointSubset>, current: Option<&Endpoints>) -> Plan {
+    let wanted = Endpoints {
+        metadata,
+        subsets: (!subsets.is_empty()).then_some(subsets),
+    };
     if current.is_some_and(|it| it.metadata == wanted.metadata && entries(it) == entries(&wanted)) {
         return Plan::nothing();
     }
@@ -161,8 +172,8 @@ fn reconcile(service: &Service, selected: &[Arc<CachedPod>], current: Option<&En
     };
     let name = format!(
         "{}/{}",
-        service.metadata.namespace.as_deref().unwrap_or_default(),
-        service.metadata.name.as_deref().unwrap_or_default()
+        wanted.metadata.namespace.as_deref().unwrap_or_default(),
+        wanted.metadata.name.as_deref().unwrap_or_default()
     );
     let message = format!("Failed to {verb} endpoint {name}: {{error}}");
     Plan::of(vec![action.on_failure(Note::warning(&wanted, reason, message))])

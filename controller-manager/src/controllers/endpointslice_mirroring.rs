@@ -24,7 +24,7 @@ use crate::{owner, triggers};
 const NAME: &str = "endpointslice-mirroring-controller";
 const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 /// The label that disables mirroring.
-const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
+pub(crate) const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// Annotation of Endpoints that are a lock.
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
 /// Annotations that are not copied to slices.

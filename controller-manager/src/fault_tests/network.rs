@@ -43,6 +43,19 @@ async fn slice_with_a_finalizer_loses_its_dead_address() {
 }
 
 #[tokio::test]
+async fn service_with_an_addons_slice_gets_endpoints() {
+    let mut unselected = service("web");
+    unselected["spec"]["selector"] = Value::Null;
+    for manager in ["cluster-dns.keelson", "keelson-ingress", "keelson-metrics"] {
+        let mut published = slice("s", &[("p", "10.0.0.1")]);
+        published["metadata"]["labels"][endpointslice::MANAGED_BY] = manager.into();
+        let mut api = Mock::new(&[unselected.clone(), published], &[], |_| None).running(endpoints::start);
+        let created = api.next("POST /api/v1/namespaces/n/endpoints").await;
+        assert_eq!(created["subsets"][0]["addresses"], json!([{"ip": "10.0.0.1"}]));
+    }
+}
+
+#[tokio::test]
 async fn terminating_service_gets_no_new_slice() {
     let objects = [terminating(service("a"), &["foregroundDeletion"]), service("b")];
     let api = Mock::new(&objects, &["--concurrent-service-endpoint-syncs=1"], |_| None);
