@@ -357,7 +357,10 @@ async fn updates_and_deletes_check_identity_and_options() {
     for (query, body, code) in [
         ("uid=x", Value::Null, 409),
         ("dryRun=x", Value::Null, 422),
-        ("", json!({"dryRun": "All"}), 500),
+        ("", json!({"dryRun": "All"}), 400),
+        ("", json!({"gracePeriodSeconds": "0"}), 400),
+        ("", json!({"preconditions": {"uid": 1}}), 400),
+        ("", json!([]), 400),
         ("dryRun=All", Value::Null, 200),
     ] {
         let (got, status) = client.delete(&format!("{path}?{query}"), &body).await;
@@ -368,6 +371,25 @@ async fn updates_and_deletes_check_identity_and_options() {
         );
     }
     assert_eq!(client.get(&path).await.0, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn delete_reads_null_as_no_options() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let client = server.client().await;
+    let path = format!("{MAPS}/a");
+    for (target, content_type) in [
+        (path.as_str(), "application/json"),
+        (path.as_str(), "application/yaml"),
+        (MAPS, "application/json"),
+    ] {
+        client.post(MAPS, &json!({"metadata": {"name": "a"}})).await;
+        let headers = [("content-type", content_type)];
+        let response = client.send(Method::DELETE, target, &headers, "null").await;
+        assert_eq!(response.status(), 200, "{target} {content_type}");
+        assert_eq!(client.get(&path).await.0, 404, "{target} {content_type}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

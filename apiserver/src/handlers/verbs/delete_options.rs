@@ -50,8 +50,12 @@ impl DeleteOptions {
                     .map_err(|e| refuse(format!("couldn't get version/kind; json parse error: {e}")))?,
             }
         };
+        // Some clients serialize absent options as `null`.
+        if value.is_null() {
+            value = json!({});
+        }
         // A mistyped precondition or `dryRun` must not be read as absent.
-        decode::normalize(&mut value, definition()?).map_err(|why| Status::new(500, "", why, Value::Null))?;
+        decode::normalize(&mut value, definition()?).map_err(Status::bad_request)?;
         let mut options = Self::parse(value)?;
         options.dry_run |= context.dry_run()?;
         Ok(options)
