@@ -167,7 +167,8 @@ fn accepted(clause: &str, watch: bool) -> Option<(Encoding, Shape)> {
             _ => {}
         }
     }
-    if !(stream.is_empty() || watch && stream == "watch") {
+    // As upstream, a request that is no watch may name the stream too.
+    if !matches!(stream, "" | "watch") {
         return None;
     }
     let shape = match kind {
@@ -243,6 +244,8 @@ mod tests {
         for (accept, watch, want) in [
             ("application/json", false, Some((Json, Shape::Whole))),
             ("*/*", false, Some((Json, Shape::Whole))),
+            ("application/json;stream=watch", false, Some((Json, Shape::Whole))),
+            ("application/json;stream=other", true, None),
             (
                 "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json",
                 false,
