@@ -27,6 +27,9 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::Instant;
 
+/// How many different errors of one pull's logins are shown.
+const LOGIN_ERRORS_MAX: usize = 8;
+
 /// An image on the node.
 #[derive(Clone, Debug, Default)]
 pub struct Ensured {
@@ -208,11 +211,8 @@ impl Images {
                 record_event(EventType::Normal, "Pulled", message);
                 Ok(ensured(&found))
             }
-            Err(status) => {
-                let why = match status.code() {
-                    tonic::Code::Unknown => status.message().to_owned(),
-                    _ => cri::describe(&status),
-                };
+            Err(errors) => {
+                let why = describe_all(&errors);
                 record_event(
                     EventType::Warning,
                     "Failed",
@@ -233,14 +233,14 @@ impl Images {
         }
     }
 
-    /// Pulls with each fitting credential in turn, those of the pod first, or without any.
+    /// Pulls with each fitting credential in turn, those of the pod first, or without any. Fails with the error of each.
     async fn pull_with_any(
         &self,
         pod: &Pod,
         image: &Reference<'_>,
         secrets: &[Secret],
         sandbox: &PodSandboxConfig,
-    ) -> Result<Image, tonic::Status> {
+    ) -> Result<Image, Vec<tonic::Status>> {
         let repository = image.repository();
         let mut logins = secret_logins(secrets, repository);
         let provided = self.providers.credentials(pod, repository).await;
@@ -264,15 +264,14 @@ impl Images {
                 proofs: vec![ANY_POD.into()],
             });
         }
-        // There is at least one login, whose error replaces this one.
-        let mut last = tonic::Status::unknown("");
+        let mut errors = Vec::new();
         for login in logins {
             match self.pull_with(image, login, sandbox).await {
                 Ok(found) => return Ok(found),
-                Err(status) => last = status,
+                Err(status) => errors.push(status),
             }
         }
-        Err(last)
+        Err(errors)
     }
 
     async fn pull_with(
@@ -311,6 +310,29 @@ impl Images {
 fn warn_if_unsaved(written: std::io::Result<()>) {
     if let Err(error) = written {
         tracing::warn!(%error, "cannot write the records of image pulls");
+    }
+}
+
+/// As upstream, different errors are listed in brackets, and a repeated one appears once.
+fn describe_all(errors: &[tonic::Status]) -> String {
+    let mut texts = Vec::new();
+    for status in errors {
+        let text = match status.code() {
+            tonic::Code::Unknown => status.message().to_owned(),
+            _ => cri::describe(status),
+        };
+        if texts.contains(&text) {
+            continue;
+        }
+        if texts.len() == LOGIN_ERRORS_MAX {
+            texts.push("and others".to_owned());
+            break;
+        }
+        texts.push(text);
+    }
+    match &texts[..] {
+        [only] => only.clone(),
+        several => format!("[{}]", several.join(", ")),
     }
 }
 
@@ -417,5 +439,18 @@ mod tests {
             classify("app", "denied".into()),
             ("ErrImagePull", "denied".into())
         );
+    }
+
+    #[test]
+    fn shows_each_different_login_error_once() {
+        for (messages, expected) in [
+            ("a", "a"),
+            ("a a", "a"),
+            ("a b a", "[a, b]"),
+            ("a b c d e f g h i j", "[a, b, c, d, e, f, g, h, and others]"),
+        ] {
+            let errors = Vec::from_iter(messages.split(' ').map(tonic::Status::unknown));
+            assert_eq!(describe_all(&errors), expected);
+        }
     }
 }
