@@ -21,6 +21,11 @@ use crate::render::registries::{self as render, Containerd, Files};
 #[error("the change was undone, because the runtime did not accept it")]
 pub struct Undone;
 
+/// The runtime uses the setting, except for the logins of these hosts.
+#[derive(Debug, thiserror::Error)]
+#[error("this containerd ignores the logins for {0}: use imagePullSecrets; the rest of the setting applies")]
+pub struct LoginsIgnored(String);
+
 fn runtime_unit(cri_socket: &str) -> &'static str {
     if cri_socket.contains("crio") {
         "crio"
@@ -37,12 +42,21 @@ fn pending_file(layout: &Layout) -> PathBuf {
 /// Makes the runtime use a setting, or none. Running containers are not affected by its restart.
 pub async fn apply(settings: &Settings, setting: Option<Registries>) -> anyhow::Result<()> {
     let own = settings.clone();
+    let has_logins = setting
+        .iter()
+        .flat_map(|setting| setting.registries.values())
+        .any(|entry| entry.login().is_some());
     let (before, wanted) = spawn_blocking(move || {
         let wanted = setting.map(|setting| plan(&own, &setting)).transpose()?;
         anyhow::Ok((installed(&own.layout), wanted.unwrap_or_default()))
     })
     .await??;
     let Err(error) = change(settings, &before, &wanted).await else {
+        // Also without a change, because containerd may have been upgraded.
+        if has_logins && runtime_unit(&settings.node.cri_socket) == "containerd" {
+            let own = settings.clone();
+            spawn_blocking(move || require_logins(&own)).await??;
+        }
         return Ok(());
     };
     change(settings, &installed(&settings.layout), &before)
@@ -108,6 +122,21 @@ fn require_in_use(settings: &Settings) -> anyhow::Result<()> {
     }
     let dump = dump(&inspect_containerd(settings)?.command[0], Some(&name))?;
     render::require_understood(&files::read(&path)?, &dump)
+}
+
+/// Every containerd 1 knows the logins.
+fn require_logins(settings: &Settings) -> anyhow::Result<()> {
+    let found = inspect_containerd(settings)?;
+    if found.version.is_some_and(|[major, ..]| major < 2) {
+        return Ok(());
+    }
+    let path = settings.layout.registries().join(render::CONTAINERD_CONFIG);
+    let dump = dump(&found.command[0], Some(&*path.to_string_lossy()))?;
+    let hosts = render::ignored_logins(&files::read(&path)?, &dump)?;
+    if !hosts.is_empty() {
+        bail!(LoginsIgnored(hosts.join(", ")));
+    }
+    Ok(())
 }
 
 fn dump(program: &str, config: Option<&str>) -> anyhow::Result<String> {

@@ -123,21 +123,30 @@ fn images_plugin(config: &mut Table) -> anyhow::Result<&mut Table> {
     table_at(config, &["plugins", plugin])
 }
 
-/// Compares our configuration with containerd's dump of it, which leaves out the fields that it no longer knows.
+fn registry_table(config: &str) -> anyhow::Result<serde_json::Value> {
+    Ok(json!(images_plugin(&mut parse_dump(config)?)?.get("registry")))
+}
+
+/// Checks that containerd's dump of our configuration still names our hosts directory.
 pub fn require_understood(written: &str, dump: &str) -> anyhow::Result<()> {
-    let registry = |text| anyhow::Ok(json!(images_plugin(&mut parse_dump(text)?)?.get("registry")));
-    let (written, used) = (registry(written)?, registry(dump)?);
     ensure!(
-        written["config_path"] == used["config_path"],
+        registry_table(written)?["config_path"] == registry_table(dump)?["config_path"],
         "containerd replaces registry.config_path: remove it from the files that containerd imports"
     );
-    for (host, entry) in written["configs"].as_object().into_iter().flatten() {
-        ensure!(
-            entry["auth"]["password"] == used["configs"][host]["auth"]["password"],
-            "this containerd ignores the login for {host}: use imagePullSecrets instead"
-        );
-    }
     Ok(())
+}
+
+/// The hosts whose logins are missing from containerd's dump of our configuration. It leaves out the fields that it no
+/// longer knows, and has deprecated `registry.configs`.
+pub fn ignored_logins(written: &str, dump: &str) -> anyhow::Result<Vec<String>> {
+    let (written, used) = (registry_table(written)?, registry_table(dump)?);
+    let mut hosts = Vec::new();
+    for (host, entry) in written["configs"].as_object().into_iter().flatten() {
+        if entry["auth"]["password"] != used["configs"][host]["auth"]["password"] {
+            hosts.push(host.clone());
+        }
+    }
+    Ok(hosts)
 }
 
 fn containerd_config(setting: &Registries, found: &Containerd, hosts: &Path) -> anyhow::Result<String> {
@@ -432,9 +441,17 @@ proxy: {url: "http://u:hunter2@p.example:3128", noProxy: [z.example]}"#;
         let files = containerd("version = 3").unwrap();
         let written = file(&files, "/x/registries/containerd.toml");
         require_understood(written, written).unwrap();
-        for (field, expected) in [("configs", "ignores the login"), ("config_path", "replaces")] {
-            let error = require_understood(written, &written.replace(field, "other")).unwrap_err();
-            assert!(error.to_string().contains(expected), "{error}");
-        }
+        let error = require_understood(written, &written.replace("config_path", "other")).unwrap_err();
+        assert!(error.to_string().contains("replaces"), "{error}");
+    }
+
+    #[test]
+    fn ignored_logins_do_not_refuse_the_mirrors() {
+        let files = containerd("version = 3").unwrap();
+        let written = file(&files, "/x/registries/containerd.toml");
+        assert!(ignored_logins(written, written).unwrap().is_empty());
+        let dump = written.replace("configs", "other");
+        require_understood(written, &dump).unwrap();
+        assert_eq!(ignored_logins(written, &dump).unwrap(), ["registry-1.docker.io"]);
     }
 }

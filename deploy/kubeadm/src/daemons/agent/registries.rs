@@ -8,7 +8,7 @@ use keelson_client::watch_object;
 use kube::ResourceExt;
 
 use super::duty::{Cause, Run, ShownElsewhere};
-use crate::host::registries::{Undone, apply};
+use crate::host::registries::{LoginsIgnored, Undone, apply};
 use crate::io::text::describe;
 use crate::model::registries::SECRET;
 use crate::model::settings::Settings;
@@ -76,7 +76,7 @@ async fn install(settings: &Settings, secret: &Secret) -> (anyhow::Result<()>, b
     };
     let is_final = outcome
         .as_ref()
-        .is_err_and(|error| error.is::<Undone>() || error.is::<Refusal>());
+        .is_err_and(|error| error.is::<Undone>() || error.is::<LoginsIgnored>() || error.is::<Refusal>());
     (outcome, is_final)
 }
 
