@@ -4,6 +4,8 @@
 //! whose pod must be created but is never scheduled, so that the trial needs room for only one. And it owns a
 //! Service with a node port, through which [`super::application`] reaches the pod.
 
+mod image;
+
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -94,10 +96,16 @@ pub(super) async fn image_for(node: &Node, own: &Settings) -> String {
     }
     let configured = timeout(ROUND_LIMIT, cri::configuration(&own.node.cri_socket)).await;
     let configured = configured.ok().and_then(Result::ok).unwrap_or_default();
-    configured["sandboxImage"]
-        .as_str()
-        .unwrap_or(PAUSE_IMAGE)
-        .to_owned()
+    if let Some(name) = configured["sandboxImage"].as_str() {
+        return name.to_owned();
+    }
+    // containerd 2 does not report that setting.
+    let listed = timeout(ROUND_LIMIT, cri::images(&own.node.cri_socket)).await;
+    let listed = listed.ok().and_then(Result::ok).unwrap_or_default();
+    let tags = listed
+        .iter()
+        .flat_map(|found| found.repo_tags.iter().map(|tag| (tag.as_str(), found.pinned)));
+    image::choose(tags, PAUSE_IMAGE).to_owned()
 }
 
 /// Starts, reaches and removes one pod. It waits only for what is under way.
