@@ -92,6 +92,12 @@ pub(crate) const NODE_ADDRESSES_MAX: usize = 64;
 pub(crate) const NODE_ADDRESSES_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the routes and the published endpoints are derived from the caches again, if nothing changes.
 pub(crate) const SLOW_PASS_INTERVAL: Duration = Duration::from_secs(600);
+/// How long the ports for Ingresses stay open after the last Ingress is gone, in case it is being replaced.
+pub(crate) const UNUSED_PORTS_HOLD: Duration = Duration::from_secs(300);
+/// The pause after a 404 for a custom resource doubles from this one to `SLOW_PASS_INTERVAL`.
+pub(crate) const UNSERVED_PAUSE_MIN: Duration = Duration::from_secs(1);
+/// From this pause on, a 404 is not taken for a new CRD that the API server has yet to serve.
+pub(crate) const UNSERVED_PAUSE_REPORTED: Duration = Duration::from_secs(8);
 /// If more Services that lead to the proxy share an address, every port of it counts as the proxy.
 pub(crate) const SERVICES_PER_ADDRESS_MAX: usize = 64;
 pub const LIMIT_FACTOR_MAX: usize = 100;
@@ -158,6 +164,8 @@ pub mod gateway {
     /// Stands for a timeout of zero.
     pub const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
     pub const RETRIES_MAX: i64 = 10;
+    /// How often routes may send one request on to the proxy itself.
+    pub(crate) const HOPS_MAX: u16 = 3;
     pub const RETRY_BACKOFF_DEFAULT: Duration = Duration::from_millis(25);
     /// A request with a longer body, or one of unknown length, is not retried.
     pub const RETRY_BODY_BYTES_MAX: u64 = 64 * 1024;

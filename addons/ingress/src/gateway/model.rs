@@ -225,7 +225,7 @@ impl Model {
                         route
                             .services
                             .iter()
-                            .map(|((_, service, _), _)| service.namespace.clone()),
+                            .map(|((_, service, ..), _)| service.namespace.clone()),
                     );
                     if is_added {
                         let attachments =

@@ -23,8 +23,16 @@ use crate::routing::options::login::Authenticator;
 use crate::routing::ownership::Guests;
 
 /// The kind of the route is part of it, because a ReferenceGrant is for one kind.
-pub type ServiceId = (Kind, Key, u16);
+pub type ServiceId = (Kind, Key, u16, Role);
 pub type Services = BTreeMap<ServiceId, Arc<Backend>>;
+
+/// What a route uses a Service for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Role {
+    Backend,
+    /// A mirror or an authenticator. It gets a further request, which would multiply in a loop.
+    Auxiliary,
+}
 
 /// What is read of a route before it counts against the limits.
 #[derive(Clone)]
@@ -169,14 +177,15 @@ impl CompiledRoute {
     }
 
     fn action(&mut self, rule: &spec::Rule, services: &mut Services) -> Result<Action, Problem> {
-        let mut service = |reference: &Reference| self.service(reference, services);
         let mut targets = Vec::with_capacity(rule.backend_refs.len());
         for backend in &rule.backend_refs {
             targets.push(Target {
                 weight: backend.weight.unwrap_or(1),
-                backend: service(&backend.reference),
+                backend: self.service(&backend.reference, Role::Backend, services),
                 canary: None,
-                filters: filters::compile(&backend.filters, &mut service)?,
+                filters: filters::compile(&backend.filters, |mirror| {
+                    self.service(mirror, Role::Auxiliary, services)
+                })?,
             });
         }
         let whole = rule.timeouts.request.as_deref().map(timeout).transpose()?;
@@ -187,7 +196,9 @@ impl CompiledRoute {
             .map(timeout)
             .transpose()?;
         Ok(Action {
-            filters: filters::compile(&rule.filters, service)?,
+            filters: filters::compile(&rule.filters, |mirror| {
+                self.service(mirror, Role::Auxiliary, services)
+            })?,
             targets,
             retry: rule
                 .retry
@@ -213,7 +224,7 @@ impl CompiledRoute {
             port: Some(url.port),
             ..Reference::default()
         };
-        self.service(&reference, services)
+        self.service(&reference, Role::Auxiliary, services)
     }
 
     /// The same route, denying every request.
@@ -232,7 +243,12 @@ impl CompiledRoute {
         closed
     }
 
-    fn service(&mut self, reference: &Reference, services: &mut Services) -> Option<Arc<Backend>> {
+    fn service(
+        &mut self,
+        reference: &Reference,
+        role: Role,
+        services: &mut Services,
+    ) -> Option<Arc<Backend>> {
         if let Err(problem) = require_kind(reference, "Service", "InvalidKind") {
             self.invalid_reference.get_or_insert(problem);
             return None;
@@ -241,14 +257,17 @@ impl CompiledRoute {
             self.outline.kind,
             reference.key(self.outline.object.namespace()),
             reference.port.unwrap_or_default(),
+            role,
         );
         let service = services
             .entry(id.clone())
-            .or_insert_with_key(|(kind, key, port)| {
+            .or_insert_with_key(|(kind, key, port, _)| {
                 let mut backend = Backend::new(key.clone(), Port::Number((*port).into()));
                 if *kind == Kind::UdpRoute {
                     backend.transport = "UDP";
                 }
+                backend.may_be_proxy =
+                    role == Role::Backend && matches!(kind, Kind::HttpRoute | Kind::GrpcRoute);
                 Arc::new(backend)
             });
         self.services.push((id, service.clone()));

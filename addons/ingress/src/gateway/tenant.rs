@@ -117,7 +117,7 @@ impl TenantCompiler {
         tenant.backend_namespaces = tenant
             .services
             .keys()
-            .map(|(_, key, _)| key.namespace.clone())
+            .map(|(_, key, ..)| key.namespace.clone())
             .collect();
         self.expressions.forget_unused();
         self.tenant = Arc::new(tenant);
@@ -210,7 +210,7 @@ impl Tenant {
     /// Updates the permission, the TLS policy and the endpoints of each backend.
     pub fn resolve(&self, cluster: &dyn Cluster, namespace: &str, limit_factor: usize) {
         let (mut grants, mut permitted) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
-        for ((kind, key, _), service) in &self.services {
+        for ((kind, key, ..), service) in &self.services {
             let grants = grants
                 .entry(kind)
                 .or_insert_with(|| Grants::new(cluster, *kind, namespace));

@@ -42,6 +42,8 @@ pub enum Error {
     NoEndpoint,
     #[error("the route has an invalid backend or filter")]
     InvalidBackend,
+    #[error("the routes for this request form a loop")]
+    Loop,
     #[error("too many requests in progress")]
     Overloaded,
     #[error("too many requests from this client")]
@@ -91,6 +93,7 @@ impl Error {
             Self::Connect(_) | Self::Http(_) | Self::UnexpectedUpgrade | Self::ResponseCoding => {
                 StatusCode::BAD_GATEWAY
             }
+            Self::Loop => StatusCode::LOOP_DETECTED,
             Self::Timeout => StatusCode::GATEWAY_TIMEOUT,
         }
     }

@@ -201,7 +201,8 @@ async fn forward(
 ) -> Result<Response<Body>, Error> {
     let (route, shared) = (to.verdict.route(), &connection.shared);
     let options = &route.options;
-    let (retry, timeout) = (route.action.retry.as_deref(), route.action.timeout);
+    let retry = route.action.retry.as_deref().filter(|_| to.may_retry);
+    let timeout = route.action.timeout;
     let is_kept = retry.is_some() && matches!(body.size_hint().exact(), Some(1..=RETRY_BODY_BYTES_MAX));
     if let Some(timeout) = timeout.filter(|_| retry.is_none()) {
         _ = exchange.deadline.set(Instant::now() + timeout);

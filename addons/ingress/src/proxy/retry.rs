@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http::request::Parts;
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -45,6 +45,11 @@ pub(super) async fn send(
             () = exchange.timed_out() => Err(Error::Timeout),
         };
         let is_retriable = match &sent {
+            Ok((response, _))
+                if upstream.endpoints.is_proxy && response.status() == StatusCode::LOOP_DETECTED =>
+            {
+                false
+            }
             Ok((response, _)) => retry.codes.contains(&response.status().as_u16()),
             Err(error) => matches!(error, Error::Connect(_)) || head.method.is_idempotent(),
         };

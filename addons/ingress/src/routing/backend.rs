@@ -65,6 +65,8 @@ pub struct Endpoints {
     /// Never empty.
     pub addresses: Vec<SocketAddr>,
     pub protocol: Protocol,
+    /// Whether they are ports of the proxy itself, so that a request to them counts as a hop.
+    pub is_proxy: bool,
     service_port: i32,
     ids: OnceLock<Vec<u64>>,
 }
@@ -74,6 +76,7 @@ impl Endpoints {
         (!addresses.is_empty()).then(|| Self {
             addresses,
             protocol,
+            is_proxy: false,
             service_port,
             ids: OnceLock::new(),
         })
@@ -128,6 +131,8 @@ pub struct Backend {
     port: Port,
     /// As a Service names it.
     pub transport: &'static str,
+    /// Whether it may be the Service of a Gateway or of the ingress. Only a request that counts its hops can go there.
+    pub may_be_proxy: bool,
     /// From its BackendTLSPolicy. Like the endpoints, it changes without a new route.
     pub verification: RwLock<Option<Arc<Verification>>>,
     endpoints: RwLock<Result<Arc<Endpoints>, BackendError>>,
@@ -140,6 +145,7 @@ impl Backend {
             service,
             port,
             transport: "TCP",
+            may_be_proxy: false,
             verification: None.into(),
             endpoints: RwLock::new(Err(BackendError::NoService)),
             turn: AtomicUsize::new(0),
@@ -218,12 +224,14 @@ impl Backend {
             .map(|family| addresses(slices, family, port.name.as_deref().unwrap_or_default()))
             .find(|addresses| !addresses.is_empty());
         let protocol = port.app_protocol.as_deref().and_then(Protocol::named);
-        Endpoints::new(
+        let mut endpoints = Endpoints::new(
             addresses.unwrap_or_default(),
             port.port,
             protocol.unwrap_or_default(),
         )
-        .ok_or(BackendError::NoEndpoints)
+        .ok_or(BackendError::NoEndpoints)?;
+        endpoints.is_proxy = is_own(service);
+        Ok(endpoints)
     }
 }
 
@@ -256,7 +264,12 @@ pub fn update_all<'a>(
             backend.fail(exceeded.into());
             continue;
         }
+        // Other endpoints at the proxy would reach a Gateway without its namespace's ReferenceGrant.
+        let is_hop = backend.may_be_proxy
+            && service.is_some_and(is_own)
+            && own.iter().all(|slice| is_own(slice.as_ref()));
         if let Some(port) = service.and_then(|service| backend.port_of(service).ok())
+            && !is_hop
             && (service.is_some_and(is_own)
                 || own
                     .iter()

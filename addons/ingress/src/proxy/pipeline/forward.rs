@@ -22,6 +22,8 @@ use crate::routing::template::Facts;
 pub(in crate::proxy) struct Outgoing {
     pub verdict: Verdict,
     pub upstream: Upstream,
+    /// Only the first of several hops retries, or the attempts of a loop would multiply.
+    pub may_retry: bool,
     pub upgrade: Option<OnUpgrade>,
     pub affinity_cookie: Option<HeaderValue>,
     pub accepts_gzip: bool,
@@ -67,6 +69,7 @@ impl Cleared<'_> {
         filters: &[Arc<Filters>],
         has_body: bool,
     ) -> Result<Outgoing, Error> {
+        let hops = self.request.hops();
         let ((head, authority), options) = (self.request.into_parts(), &self.verdict.route().options);
         let accepts_gzip = options.compression.is_accepted_by(head);
         if let Some(uri) = changes.uri {
@@ -76,6 +79,11 @@ impl Cleared<'_> {
         headers::set_identity(&mut head.headers, &options.login, self.identity.as_deref());
         for filters in filters {
             headers::change_request(&mut head.headers, &filters.request_headers);
+        }
+        let may_retry = !upstream.endpoints.is_proxy || hops.is_zero();
+        upstream.may_repeat &= may_retry;
+        if upstream.endpoints.is_proxy {
+            hops.next()?.write(&mut head.headers);
         }
         let (host, mut mirrors, mut upgrade) = (changes.host.unwrap_or(authority), Vec::new(), None);
         if head.headers.contains_key(UPGRADE) {
@@ -94,6 +102,7 @@ impl Cleared<'_> {
         Ok(Outgoing {
             verdict: self.verdict,
             upstream,
+            may_retry,
             upgrade,
             affinity_cookie: changes.affinity_cookie,
             accepts_gzip,

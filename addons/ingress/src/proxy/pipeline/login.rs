@@ -130,10 +130,12 @@ impl Checks {
             .url
             .as_ref()
             .map(|url| Subrequest::new(shared, table, frontend, route, url, facts));
-        Ok(Self {
-            password,
-            subrequest: subrequest.transpose()?,
-        })
+        let mut subrequest = subrequest.transpose()?;
+        if let Some(subrequest) = &mut subrequest {
+            // An authenticator's name may lead back to the proxy, and the rule's headers must not reset the count.
+            request.hops().write(&mut subrequest.head.headers);
+        }
+        Ok(Self { password, subrequest })
     }
 
     /// Returns the headers of the authenticator's answer, and adds its cookies to `cookies`.

@@ -13,6 +13,7 @@
 
 mod context;
 mod forward;
+mod hops;
 mod login;
 mod matching;
 mod normalize;

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use http::request::Parts;
 use http::{HeaderValue, Method};
 
+use super::hops::Hops;
 use crate::proxy::error::Error;
 use crate::proxy::{headers, syntax};
 use crate::routing::path;
@@ -14,6 +15,7 @@ pub(super) struct Normalized<'a> {
     pub authority: HeaderValue,
     pub host: String,
     pub port: Option<u16>,
+    pub hops: Hops,
     /// `None` if the client has sent the normal form.
     path: Option<Vec<u8>>,
 }
@@ -31,6 +33,7 @@ impl<'a> Normalized<'a> {
         };
         Ok(Self {
             host: host.into_owned(),
+            hops: Hops::read(&head.headers),
             head,
             authority,
             port,

@@ -6,6 +6,7 @@ use http::header::{CONNECTION, UPGRADE};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue};
 
+use super::hops::Hops;
 use super::normalize::Normalized;
 use crate::proxy::error::Error;
 use crate::proxy::headers::{self, CERTIFICATE_HEADERS, Origin};
@@ -52,6 +53,10 @@ impl<'a> Vouched<'a> {
             client: self.client,
             https: self.https,
         }
+    }
+
+    pub(super) fn hops(&self) -> Hops {
+        self.request.hops
     }
 
     /// Adds and drops the headers that depend on the rule.

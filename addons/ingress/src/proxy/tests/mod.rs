@@ -6,6 +6,7 @@ mod combinations;
 mod compatibility;
 mod framing;
 mod gateways;
+mod hops;
 mod login;
 mod metrics;
 mod responses;
