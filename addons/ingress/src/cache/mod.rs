@@ -6,6 +6,7 @@
 mod contents;
 mod kinds;
 mod share;
+mod unserved;
 mod wire;
 
 use std::collections::BTreeSet;
@@ -25,6 +26,7 @@ use crate::routing::quota::{Exceeded, Held};
 use crate::routing::settings::Settings;
 use contents::Contents;
 use kinds::Kind;
+use unserved::Unserved;
 use wire::Wire;
 
 /// The namespaces in which something has changed.
@@ -198,6 +200,7 @@ impl<K: Kind> Cache<K> {
 
     async fn follow(&self) {
         let mut failures = WatchFailures::new(K::kind(&self.kind));
+        let (mut unserved, mut definition) = (Unserved::default(), self.definition.clone());
         for config in [self.paged().streaming_lists(), self.paged()] {
             let mut events =
                 keelson_client::watch(Api::<Wire<K>>::all_with(self.client.clone(), &self.kind), config);
@@ -206,6 +209,7 @@ impl<K: Kind> Cache<K> {
                     Ok(Event::Init) => self.apply(Event::Init),
                     Ok(event) => {
                         failures.succeeded();
+                        unserved = Unserved::default();
                         self.apply(event);
                     }
                     Err(error)
@@ -214,17 +218,32 @@ impl<K: Kind> Cache<K> {
                     {
                         break;
                     }
-                    Err(error) => {
-                        // An older CRD may lack our version, which must not keep the other kinds waiting.
-                        if self.definition.is_some() && code(&error) == Some(404) {
-                            self.synced.send_replace(true);
-                        }
-                        failures.failed(&error).await;
-                    }
+                    Err(error) => match definition.as_mut().filter(|_| code(&error) == Some(404)) {
+                        Some(definition) => self.wait_while_unserved(&mut unserved, definition).await,
+                        None => failures.failed(&error).await,
+                    },
                 }
                 // Decoding takes long, and the other kinds share this thread.
                 tokio::task::yield_now().await;
             }
+        }
+    }
+
+    /// An older CRD may lack our version, which must not keep the other kinds waiting.
+    /// A change of the CRD ends the pause.
+    async fn wait_while_unserved(&self, unserved: &mut Unserved, definition: &mut watch::Receiver<bool>) {
+        self.synced.send_replace(true);
+        let (pause, warns) = unserved.count();
+        if warns {
+            tracing::warn!(
+                "ignoring {} until their CRD serves the version {}",
+                K::plural(&self.kind),
+                K::version(&self.kind)
+            );
+        }
+        tokio::select! {
+            Ok(()) = definition.changed() => *unserved = Unserved::default(),
+            () = tokio::time::sleep(pause) => {}
         }
     }
 
