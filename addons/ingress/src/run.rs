@@ -197,21 +197,35 @@ async fn serve(
         }
     };
     let serve = async {
-        if !watches.needs_ports() {
-            progress.is_idle.store(true, Ordering::Relaxed);
-            // Gateways need the node's endpoint, but none of its ports.
+        loop {
+            if !watches.needs_ports() {
+                progress.is_idle.store(true, Ordering::Relaxed);
+                // Gateways need the node's endpoint, but none of its ports.
+                tokio::select! {
+                    () = publish(&[]) => {}
+                    () = watches.wait_until_ports_are_needed() => {}
+                }
+            }
+            let (ip, mut open) = (ports::bind_address(flags), Vec::new());
+            let hold = async {
+                for (port, https) in [(flags.http_port, false), (flags.https_port, true)] {
+                    let (listener, kept) = bind(&server.sockets, ip, port, &progress.listening).await;
+                    open.push((server.listen(listener, https), kept));
+                }
+                progress.is_idle.store(false, Ordering::Relaxed);
+                publish(&[("http", flags.http_port), ("https", flags.https_port)]).await;
+            };
             tokio::select! {
-                () = publish(&[]) => {}
-                () = watches.wait_until_ports_are_needed() => {}
+                () = hold => {}
+                () = watches.wait_until_ports_are_unused() => {}
+            }
+            tracing::info!("no Ingress is left; closing the ports for Ingresses");
+            // A port that another program has is no longer a fault.
+            progress.listening.pass();
+            for (closing, _kept) in open {
+                closing.set();
             }
         }
-        let ip = ports::bind_address(flags);
-        let (http, _kept) = bind(&server.sockets, ip, flags.http_port, &progress.listening).await;
-        server.listen(http, false);
-        let (https, _kept) = bind(&server.sockets, ip, flags.https_port, &progress.listening).await;
-        server.listen(https, true);
-        progress.is_idle.store(false, Ordering::Relaxed);
-        publish(&[("http", flags.http_port), ("https", flags.https_port)]).await;
     };
     tokio::select! {
         () = serve => {}
@@ -284,5 +298,25 @@ mod tests {
         drop(other);
         binding.await;
         assert_eq!(listening.check()(), Ok(()));
+    }
+
+    #[tokio::test]
+    async fn closed_port_is_free_for_another_program() {
+        let flags = <Flags as clap::Parser>::parse_from(["test", "--workers=1"]);
+        let shared = Arc::new(Shared::new(&flags, &Registry::default()).unwrap());
+        let server = Server::start(&shared, flags.workers).unwrap();
+        let (listener, kept) = server.sockets.listen((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        let address = listener.local_addr().unwrap();
+        let closing = server.listen(listener, false);
+        assert!(std::net::TcpListener::bind(address).is_err());
+        closing.set();
+        drop(kept);
+        let freed = async {
+            while std::net::TcpListener::bind(address).is_err() {
+                tokio::task::yield_now().await;
+            }
+        };
+        let limit = std::time::Duration::from_secs(60);
+        tokio::time::timeout(limit, freed).await.unwrap();
     }
 }

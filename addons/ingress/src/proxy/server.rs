@@ -86,24 +86,29 @@ impl Server {
         }))
     }
 
-    /// Accepts connections in the background until `drain` is called.
-    pub fn listen(self: &Arc<Self>, listener: TcpListener, https: bool) {
-        let server = self.clone();
+    /// Accepts connections in the background until the result is set or `drain` is called, and then drains them.
+    pub fn listen(self: &Arc<Self>, listener: TcpListener, https: bool) -> Shutdown {
+        let closing = Shutdown::default();
+        let (server, draining) = (self.clone(), closing.clone());
         let serve = move |stream, admitted| {
             server.connections.track_future(server.clone().supervise(
                 stream,
                 admitted,
                 https,
                 None,
-                server.draining.clone(),
+                draining.clone(),
             ))
         };
-        self.connections.spawn(listener::accept(
-            listener,
-            self.shared.policy,
-            self.draining.clone(),
-            serve,
-        ));
+        let accept = listener::accept(listener, self.shared.policy, closing.clone(), serve);
+        let (all, own) = (self.draining.clone(), closing.clone());
+        self.connections.spawn(async move {
+            tokio::select! {
+                biased;
+                () = all.wait() => own.set(),
+                () = accept => {}
+            }
+        });
+        closing
     }
 
     /// Accepts connections until `closing` is set, and then drains them.
