@@ -148,7 +148,13 @@ impl Settings {
     /// Fills in what depends on the host: a second address, and whether the CA came without its key.
     pub fn inspect_host(&mut self) {
         if self.cluster.pod_cidr().contains(',') && self.node.second_address.is_none() {
-            self.node.second_address = host::default_address(self.node.address.is_ipv4());
+            let all = host::addresses()
+                .into_iter()
+                .flatten()
+                .filter(host::Address::is_routable);
+            let own = Vec::from_iter(all.map(|own| (own.interface, own.ip)));
+            let default = host::default_address(self.node.address.is_ipv4());
+            self.node.second_address = second_address(&self.node, &own, default);
         }
         self.node.external_ca = self.node.control_plane
             && self.layout.pki_file("ca.crt").exists()
@@ -219,6 +225,28 @@ pub fn nth_address(cidr: &str, n: u32) -> anyhow::Result<IpAddr> {
     }
 }
 
+/// The node's address in the other family: the one in the kubelet's `node-ip`, or else one on the interface of its
+/// first address, or else `default`. The default route may lead to another network than the nodes' own.
+fn second_address(node: &Node, own: &[(String, IpAddr)], default: Option<IpAddr>) -> Option<IpAddr> {
+    let interface_of = |address: IpAddr| own.iter().find(|(_, ip)| *ip == address).map(|(name, _)| name);
+    let is_other = |ip: &IpAddr| ip.is_ipv4() != node.address.is_ipv4();
+    let named = flag_value(&node.kubelet_extra_args, "node-ip")
+        .unwrap_or_default()
+        .split(',');
+    let named = named
+        .filter_map(|text| text.trim().parse::<IpAddr>().ok())
+        .find(is_other);
+    let first = interface_of(node.address);
+    let candidates = default.into_iter().chain(own.iter().map(|(_, ip)| *ip));
+    let beside = candidates
+        .filter(is_other)
+        .find(|ip| first.is_some() && interface_of(*ip) == first);
+    named
+        .filter(|ip| interface_of(*ip).is_some())
+        .or(beside)
+        .or(default)
+}
+
 #[derive(Debug, thiserror::Error)]
 #[error("{0} is no longer an address of this machine: run 'kubeadm repair address' first")]
 pub struct AddressLost(pub IpAddr);
@@ -264,6 +292,36 @@ mod tests {
         assert_eq!(nth_address("fd00::/108", 1).unwrap().to_string(), "fd00::1");
         assert!(nth_address("10.0.0.0/30", 1).is_err());
         assert!(nth_address("10.0.0.0", 1).is_err());
+    }
+
+    #[test]
+    fn second_address_is_on_the_network_of_the_first() {
+        let ip = |text: &str| text.parse::<IpAddr>().unwrap();
+        let own = [
+            ("eth0", "203.0.113.5"),
+            ("eth0", "2001:db8::4"),
+            ("eth0", "2001:db8::5"),
+            ("eth1", "10.0.0.2"),
+            ("eth1", "fd00::2"),
+            ("eth1", "fd00::3"),
+            ("eth2", "10.1.0.2"),
+        ]
+        .map(|(interface, address)| (interface.to_owned(), ip(address)));
+        for (first, named, expected) in [
+            ("203.0.113.5", "", "2001:db8::5"),
+            ("10.0.0.2", "", "fd00::2"),
+            ("10.0.0.2", "10.0.0.2,fd00::3", "fd00::3"),
+            ("10.0.0.2", "10.0.0.2,fd00::9", "fd00::2"),
+            ("10.1.0.2", "", "2001:db8::5"),
+        ] {
+            let node = Node {
+                address: ip(first),
+                kubelet_extra_args: vec![Arg::new("node-ip", named)],
+                ..Node::default()
+            };
+            let found = second_address(&node, &own, Some(ip("2001:db8::5")));
+            assert_eq!(found, Some(ip(expected)), "{first} {named}");
+        }
     }
 
     #[test]
