@@ -233,7 +233,7 @@ impl Images {
         }
     }
 
-    /// Pulls with each fitting credential in turn, those of the pod first, or without any. Fails with the error of each.
+    /// Pulls with each fitting credential in turn, those of the pod first, or without any. Returns every error.
     async fn pull_with_any(
         &self,
         pod: &Pod,
