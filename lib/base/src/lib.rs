@@ -7,6 +7,7 @@ mod any_client;
 mod any_server;
 pub mod clock;
 pub mod deflate;
+pub mod dial;
 pub mod durable;
 pub mod error;
 pub mod fatal;
