@@ -3,12 +3,11 @@
 //! The server must still prove that it holds its certificate's key.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, Error};
 
-use crate::tls::{ServerTrust, TlsError, Verifier, provider, with_own};
+use crate::tls::{ServerTrust, TlsError, client_config_for};
 
 #[derive(Debug)]
 struct AnyServer;
@@ -30,9 +29,5 @@ impl ServerTrust for AnyServer {
 /// # Errors
 /// Files of `own` that cannot be read or do not belong together.
 pub fn any_server_config(own: Option<(&Path, &Path)>) -> Result<ClientConfig, TlsError> {
-    let builder = ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Verifier::new(AnyServer)));
-    with_own(builder, own)
+    client_config_for(AnyServer, own)
 }

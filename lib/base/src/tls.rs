@@ -254,14 +254,23 @@ pub fn server_config(
 
 /// A client's side: the CA that signs servers, and optionally its own certificate and key. It follows all files.
 pub fn client_config(ca: &Path, own: Option<(&Path, &Path)>) -> Result<ClientConfig, TlsError> {
+    client_config_for(FollowingRoots::new(ca)?, own)
+}
+
+/// As `client_config`, for the servers that `trust` accepts. That is usually a [`ServerRoots`].
+pub fn client_config_for(
+    trust: impl ServerTrust + 'static,
+    own: Option<(&Path, &Path)>,
+) -> Result<ClientConfig, TlsError> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Verifier::new(FollowingRoots::new(ca)?)));
+        .with_custom_certificate_verifier(Arc::new(Verifier::new(trust)));
     with_own(builder, own)
 }
 
 /// As `client_config`, for servers that any of these has signed.
+#[deprecated = "refuses self-signed servers that are marked as a CA; use `client_config_for` with `ServerRoots`"]
 pub fn client_config_trusting(
     roots: RootCertStore,
     own: Option<(&Path, &Path)>,
@@ -272,7 +281,7 @@ pub fn client_config_trusting(
     with_own(builder, own)
 }
 
-pub(crate) fn with_own(
+fn with_own(
     builder: ConfigBuilder<ClientConfig, WantsClientCert>,
     own: Option<(&Path, &Path)>,
 ) -> Result<ClientConfig, TlsError> {

@@ -1,12 +1,17 @@
-//! Verifies a server's chain as Go does, for certificates that work with upstream's programs and that WebPKI refuses.
+//! The roots that a client trusts: a CA bundle, or the system's.
+//!
+//! A server's chain is verified as Go does it, for certificates that work with upstream's programs and that WebPKI refuses.
+
+use std::sync::Arc;
 
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{
     AlgorithmIdentifier, CertificateDer, InvalidSignature, ServerName, SignatureVerificationAlgorithm,
     UnixTime,
 };
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, Error, RootCertStore};
+use rustls::{CertificateError, Error, OtherError, RootCertStore};
 use x509_parser::oid_registry::OID_X509_EXT_BASIC_CONSTRAINTS;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -16,26 +21,88 @@ use super::{ServerTrust, provider};
 const TRUE: [u8; 3] = [0x01, 0x01, 0xff];
 
 /// A CA bundle. It also accepts a server's certificate that is itself in the bundle, or that is marked as a CA.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ServerRoots {
-    roots: RootCertStore,
-    bundle: Vec<CertificateDer<'static>>,
+    roots: Arc<RootCertStore>,
+    bundle: Arc<[CertificateDer<'static>]>,
+    /// Set if there is no root at all. Every verification then fails with it.
+    absence: Option<Arc<NoSystemRoots>>,
+}
+
+/// Holds the reason why the system's store could not be read, if one is known.
+#[derive(thiserror::Error)]
+#[error(
+    "the system has no trusted CA certificates{0}: install the package ca-certificates, correct SSL_CERT_FILE and \
+     SSL_CERT_DIR, or configure the server's CA"
+)]
+struct NoSystemRoots(String);
+
+/// rustls shows a custom certificate error in its debug form.
+impl std::fmt::Debug for NoSystemRoots {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        std::fmt::Display::fmt(self, f)
+    }
 }
 
 impl ServerRoots {
     /// `None` if the bundle has no usable certificate.
     pub fn new(bundle: Vec<CertificateDer<'static>>) -> Option<Self> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(bundle.iter().cloned());
-        (!roots.is_empty()).then_some(Self { roots, bundle })
+        Some(Self::of(bundle)).filter(|trusted| !trusted.roots.is_empty())
     }
 
-    fn verify_chain(
+    /// As [`Self::new`], for the certificates in PEM text.
+    pub fn from_pem(pem: &[u8]) -> Option<Self> {
+        Self::new(
+            CertificateDer::pem_slice_iter(pem)
+                .filter_map(Result::ok)
+                .collect(),
+        )
+    }
+
+    /// Reads the system's roots from disk, or those that `SSL_CERT_FILE` and `SSL_CERT_DIR` name.
+    ///
+    /// If there are none, this logs a warning, and every verification fails with the same explanation.
+    pub fn system() -> Self {
+        let trusted = Self::system_and(Vec::new());
+        if let Some(absence) = &trusted.absence {
+            tracing::warn!("{absence}");
+        }
+        trusted
+    }
+
+    /// As [`Self::system`], with further roots and without the warning.
+    #[expect(clippy::disallowed_methods, reason = "this is the shared reader")]
+    pub fn system_and(extra: Vec<CertificateDer<'static>>) -> Self {
+        let found = rustls_native_certs::load_native_certs();
+        let cause = found.errors.first().map(|error| format!(" ({error})"));
+        Self::of([found.certs, extra].concat()).or_absent(cause.unwrap_or_default())
+    }
+
+    fn of(bundle: Vec<CertificateDer<'static>>) -> Self {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(bundle.iter().cloned());
+        Self {
+            roots: Arc::new(roots),
+            bundle: bundle.into(),
+            absence: None,
+        }
+    }
+
+    fn or_absent(mut self, cause: String) -> Self {
+        self.absence = self.roots.is_empty().then(|| Arc::new(NoSystemRoots(cause)));
+        self
+    }
+
+    /// Checks the issuer, the validity and the key usage, but not the name. The caller must check that.
+    pub fn verify_chain(
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
+        if let Some(absence) = &self.absence {
+            return Err(CertificateError::Other(OtherError(absence.clone())).into());
+        }
         let verify = |leaf: &CertificateDer<'_>, algorithms: &[&dyn SignatureVerificationAlgorithm]| {
             let leaf = ParsedCertificate::try_from(leaf)?;
             verify_server_cert_signed_by_trust_anchor(&leaf, &self.roots, intermediates, now, algorithms)
@@ -48,7 +115,10 @@ impl ServerRoots {
             return Err(refusal);
         };
         if self.bundle.iter().any(|trusted| trusted == leaf) {
-            return require_current(&parsed, now);
+            // This refuses unknown critical extensions.
+            ParsedCertificate::try_from(leaf)?;
+            require_current(&parsed, now)?;
+            return require_server_usage(&parsed);
         }
         // WebPKI checks everything else about a copy without the mark, and the signature against the original.
         let unmarked = without_ca_mark(leaf, &parsed).ok_or(refusal)?;
@@ -86,6 +156,15 @@ fn require_current(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(
     match (validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&now) {
         true => Ok(()),
         false => Err(CertificateError::Expired.into()),
+    }
+}
+
+/// A certificate that lists no usage may have any.
+fn require_server_usage(certificate: &X509Certificate<'_>) -> Result<(), Error> {
+    match certificate.extended_key_usage() {
+        Ok(None) => Ok(()),
+        Ok(Some(usage)) if usage.value.server_auth || usage.value.any => Ok(()),
+        _ => Err(CertificateError::InvalidPurpose.into()),
     }
 }
 
@@ -188,5 +267,48 @@ mod tests {
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         });
         assert!(!accepts(&of_client, "server.test"));
+    }
+
+    #[test]
+    fn checks_validity_and_usage_of_a_certificate_that_is_its_own_root() {
+        let verify = |change: fn(&mut CertificateParams)| {
+            let mut params = marked_as_ca("server.test");
+            change(&mut params);
+            let own = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+            let roots = ServerRoots::from_pem(own.pem().as_bytes()).unwrap();
+            roots.verify(
+                own.der(),
+                &[],
+                &"server.test".try_into().unwrap(),
+                UnixTime::now(),
+            )
+        };
+        assert_eq!(
+            verify(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]),
+            Ok(())
+        );
+        assert_eq!(
+            verify(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth]),
+            Err(CertificateError::InvalidPurpose.into())
+        );
+        assert_eq!(
+            verify(|params| params.not_after = rcgen::date_time_ymd(2001, 1, 1)),
+            Err(CertificateError::Expired.into())
+        );
+    }
+
+    #[test]
+    fn refusal_names_an_empty_system_store() {
+        let (ca, _) = authority();
+        let verify = |bundle: Vec<CertificateDer<'static>>| {
+            let roots = ServerRoots::of(bundle).or_absent(" (no such file)".to_owned());
+            roots.verify_chain(&ca, &[], UnixTime::now())
+        };
+        let text = verify(Vec::new()).unwrap_err().to_string();
+        assert!(
+            text.contains("no trusted CA certificates (no such file)"),
+            "{text}"
+        );
+        assert_eq!(verify(vec![ca.clone()]), Ok(()));
     }
 }
