@@ -4,7 +4,7 @@
 //! multiplexes. When the client certificate or its key changes on disk, requests from then on use a new
 //! connection with the new certificate; streams that are open end on the old one.
 //!
-//! Left out: protocol upgrades (exec, attach, port-forward need HTTP/1.1: use `kube::Client::try_from`), proxies.
+//! Left out: protocol upgrades (exec, attach and port-forward need HTTP/1.1), and proxies.
 
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -15,11 +15,12 @@ use std::time::{Duration, Instant, SystemTime};
 use http::{HeaderValue, Request, Response, Uri};
 use hyper::rt::Timer;
 use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::{Client as HyperClient, Error as HyperError};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use keelson_base::dial::Connector;
 use keelson_base::listener::{HEADER_LIST_BYTES_MAX, HEADERS_MAX};
-use kube::client::{Body, ClientBuilder, ConfigExt};
+use keelson_base::tls::{self, ServerRoots};
+use kube::client::{Body, ClientBuilder, ConfigExt, RustlsTlsError};
 use parking_lot::Mutex;
 use tower::{Service, ServiceBuilder};
 
@@ -151,7 +152,7 @@ impl Connection {
     }
 }
 
-type Pool = HyperClient<HttpsConnector<HttpConnector>, Body>;
+type Pool = HyperClient<HttpsConnector<Connector>, Body>;
 
 /// The connection pool, replaced when its certificate files change.
 #[derive(Clone)]
@@ -283,21 +284,8 @@ fn pool_with_clock(
     config: &kube::Config,
     clock: impl Timer + Clone + Send + Sync + 'static,
 ) -> Result<Pool, ConnectError> {
-    let mut http = HttpConnector::new();
-    http.enforce_http(false);
-    http.set_nodelay(true);
-    http.set_keepalive(Some(Duration::from_secs(30)));
-    http.set_connect_timeout(Some(limits::CONNECT_TIMEOUT));
-    let mut current = with_current_certificate(config)?;
-    if config.accept_invalid_certs || !is_https(&config.cluster_url) {
-        // Without a CA, kube loads the system's, and fails on a host that has none.
-        current.root_cert.get_or_insert_default();
-    }
-    let tls = current
-        .rustls_client_config()
-        .map_err(|e| ConnectError::Credentials(Box::new(e)))?;
     let mut builder = hyper_rustls::HttpsConnectorBuilder::new()
-        .with_tls_config(tls)
+        .with_tls_config(tls_config(config)?)
         .https_or_http();
     if let Some(name) = &config.tls_server_name {
         let parsed = name
@@ -306,7 +294,8 @@ fn pool_with_clock(
             .map_err(|_| ConnectError::ServerName(name.clone()))?;
         builder = builder.with_server_name_resolver(hyper_rustls::FixedServerNameResolver::new(parsed));
     }
-    let connector = builder.enable_all_versions().wrap_connector(http);
+    let tcp = Connector::new(limits::CONNECT_TIMEOUT);
+    let connector = builder.enable_all_versions().wrap_connector(tcp);
     let mut client = HyperClient::builder(TokioExecutor::new());
     client
         .timer(TokioTimer::new())
@@ -322,6 +311,34 @@ fn pool_with_clock(
             .http2_max_send_buf_size(64 * 1024);
     }
     Ok(client.build(connector))
+}
+
+/// kube loads the client's certificate. The server is verified as in all other clients.
+fn tls_config(config: &kube::Config) -> Result<rustls::ClientConfig, ConnectError> {
+    let unusable = |error: kube::Error| ConnectError::Credentials(Box::new(error));
+    let mut current = with_current_certificate(config)?;
+    // Without a CA, kube loads the system's, and fails on a host that has none.
+    current.root_cert.get_or_insert_default();
+    let loaded = current.rustls_client_config().map_err(unusable)?;
+    if config.accept_invalid_certs || !is_https(&config.cluster_url) {
+        return Ok(loaded);
+    }
+    let verifying = match (&config.root_cert_file, &config.root_cert) {
+        (Some(file), _) => tls::client_config(file, None),
+        (None, Some(bundle)) => match ServerRoots::new(bundle.iter().cloned().map(Into::into).collect()) {
+            Some(roots) => tls::client_config_for(roots, None),
+            // With an empty bundle, kube's verifier trusts no server.
+            None => return Ok(loaded),
+        },
+        (None, None) => tls::client_config_for(ServerRoots::system(), None),
+    };
+    let mut verifying = verifying.map_err(|error| {
+        unusable(kube::Error::RustlsTls(RustlsTlsError::AddRootCertificate(
+            error.into(),
+        )))
+    })?;
+    verifying.client_auth_cert_resolver = loaded.client_auth_cert_resolver;
+    Ok(verifying)
 }
 
 fn is_https(url: &Uri) -> bool {
@@ -358,16 +375,34 @@ mod tests {
         }
     }
 
-    async fn serve_http2(listener: TcpListener) {
-        let identity = rcgen::generate_simple_self_signed([]).unwrap();
+    /// Starts a server with a certificate as `openssl req -x509` makes it. Returns its URL and that certificate.
+    async fn start_server() -> (String, rcgen::Certificate) {
+        keelson_base::tls::install_provider();
+        let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let key = rcgen::KeyPair::generate().unwrap();
+        let certificate = params.self_signed(&key).unwrap();
         let mut tls = ServerConfig::builder()
             .with_no_client_auth()
-            .with_single_cert(vec![identity.cert.into()], identity.signing_key.into())
+            .with_single_cert(vec![certificate.der().clone()], key.into())
             .unwrap();
         tls.alpn_protocols.push(b"h2".into());
-        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(tls));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("https://{}", listener.local_addr().unwrap());
+        tokio::spawn(serve_http2(listener, Arc::new(tls).into()));
+        (url, certificate)
+    }
+
+    async fn get(config: &kube::Config) -> Result<(), HyperError> {
+        let request = Request::get(config.cluster_url.clone()).body(Body::empty());
+        pool(config).unwrap().request(request.unwrap()).await.map(drop)
+    }
+
+    async fn serve_http2(listener: TcpListener, acceptor: tokio_rustls::TlsAcceptor) {
         while let Ok((tcp, _)) = listener.accept().await {
-            let stream = TokioIo::new(acceptor.accept(tcp).await.unwrap());
+            let Ok(stream) = acceptor.accept(tcp).await.map(TokioIo::new) else {
+                continue;
+            };
             let respond = |_| async { Ok::<_, Infallible>(Response::new(String::new())) };
             let service = hyper::service::service_fn(respond);
             tokio::spawn(http2::Builder::new(TokioExecutor::new()).serve_connection(stream, service));
@@ -377,14 +412,11 @@ mod tests {
     #[tokio::test]
     async fn renews_a_watch_on_the_same_connection() {
         const WATCH_TIMEOUT: Duration = Duration::from_secs(295);
-        keelson_base::tls::install_provider();
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("https://{}", listener.local_addr().unwrap());
+        let (url, _) = start_server().await;
         let mut config = kube::Config::new(url.parse().unwrap());
         config.accept_invalid_certs = true;
         let clock = ManualClock(Arc::new(Mutex::new(Instant::now())));
         let pool = pool_with_clock(&config, clock.clone()).unwrap();
-        tokio::spawn(serve_http2(listener));
         let local_address = async || {
             let request = Request::get(&url).body(Body::empty()).unwrap();
             let response = pool.request(request).await.unwrap();
@@ -395,6 +427,23 @@ mod tests {
             *clock.0.lock() += WATCH_TIMEOUT;
             assert_eq!(local_address().await, first);
         }
+    }
+
+    #[tokio::test]
+    async fn accepts_a_server_whose_certificate_is_the_ca() {
+        let ((url, own), (_, other)) = (start_server().await, start_server().await);
+        let mut config = kube::Config::new(url.parse().unwrap());
+        config.root_cert = Some(vec![other.der().to_vec()]);
+        assert!(get(&config).await.is_err());
+        config.root_cert = Some(vec![own.der().to_vec()]);
+        get(&config).await.unwrap();
+
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), own.pem()).unwrap();
+        (config.root_cert, config.root_cert_file) = (None, Some(file.path().to_owned()));
+        get(&config).await.unwrap();
+        config.tls_server_name = Some("other.test".to_owned());
+        assert!(get(&config).await.is_err());
     }
 
     /// Runs itself again in a process that finds no system CA.
@@ -409,15 +458,15 @@ mod tests {
             let report = String::from_utf8(child.unwrap().stdout).unwrap();
             return assert!(report.contains("ok. 1 passed"), "{report}");
         }
-        keelson_base::tls::install_provider();
-        for (url, skips_verification, works) in [
-            ("https://127.0.0.1:1", true, true),
-            ("http://127.0.0.1:1", false, true),
-            ("https://127.0.0.1:1", false, false),
-        ] {
-            let mut config = kube::Config::new(url.parse().unwrap());
-            config.accept_invalid_certs = skips_verification;
-            assert_eq!(pool(&config).is_ok(), works, "{url}");
-        }
+        let (url, _) = start_server().await;
+        assert!(pool(&kube::Config::new("http://127.0.0.1:1".parse().unwrap())).is_ok());
+        let mut config = kube::Config::new(url.parse().unwrap());
+        let text = keelson_base::error::chain(&get(&config).await.unwrap_err());
+        assert!(
+            text.contains("the system has no trusted CA certificates"),
+            "{text}"
+        );
+        config.accept_invalid_certs = true;
+        get(&config).await.unwrap();
     }
 }
