@@ -40,16 +40,14 @@ impl Service<Uri> for Dial {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-        let own_port = if uri.scheme_str() == Some("http") { 80 } else { 443 };
-        let port = uri.port_u16().unwrap_or(own_port);
+        let (host, port) = keelson_base::dial::host_and_port(&uri);
         let address = match &self.services {
             None => Ok(service::authority(&host, port)),
             Some(services) => services.resolve(&host, port),
         };
         Box::pin(async move {
             let address = address?;
-            let connecting = TcpStream::connect(&address);
+            let connecting = keelson_base::dial::connect(&address);
             let connected = match tokio::time::timeout(DIAL_TIMEOUT, connecting).await {
                 Ok(connected) => connected,
                 Err(_) => Err(io::ErrorKind::TimedOut.into()),

@@ -13,7 +13,7 @@ use hyper_util::rt::TokioIo;
 use keelson_base::tls::{self, TlsError};
 use keelson_proto::etcd::etcdserverpb as pb;
 use rustls::pki_types::ServerName;
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
@@ -316,7 +316,7 @@ impl<T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin> Io for T {}
 async fn connect(address: &Address, secure: Option<TlsConnector>) -> io::Result<TokioIo<Box<dyn Io>>> {
     let stream: Box<dyn Io> = match address {
         Address::Tcp(host, port) => {
-            let stream = TcpStream::connect((host.as_str(), *port)).await?;
+            let stream = keelson_base::dial::connect((host.as_str(), *port)).await?;
             stream.set_nodelay(true)?;
             Box::new(stream)
         }

@@ -11,11 +11,10 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use keelson_base::listener::HEADERS_MAX;
-use keelson_base::socket;
+use keelson_base::{dial, socket};
 use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, ClientConfig};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::limits::DIAL_TIMEOUT;
@@ -66,7 +65,7 @@ impl Backend {
         let refused =
             |why: io::Error| io::Error::new(why.kind(), format!("dial tcp {}: {why}", self.authority()));
         let connect = async {
-            let stream = TcpStream::connect((self.host.as_str(), self.port))
+            let stream = dial::connect((self.host.as_str(), self.port))
                 .await
                 .map_err(refused)?;
             socket::long_lived(&stream);

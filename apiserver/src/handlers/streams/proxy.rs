@@ -2,10 +2,10 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use keelson_base::dial;
 use keelson_machinery::{GroupResource, ObjectReader, Status, Value};
 use keelson_streams::{Backend, Tls};
 use rand::seq::IndexedRandom;
-use tokio::net::{TcpStream, lookup_host};
 
 use super::kubelet::any_server;
 use crate::handlers::Api;
@@ -106,16 +106,16 @@ async fn node(kubelet: Backend, proxy_id: &ProxyId<'_>) -> Result<Backend, Statu
 
 /// An address of `host`, if all of them may be proxied to. Of several, the first that accepts a connection.
 async fn proxyable_address(host: &str, port: u16) -> Result<IpAddr, Status> {
-    let found = lookup_host((host, port)).await;
-    let found = found.map_err(|error| Status::bad_request(format!("lookup {host}: {error}")))?;
-    let addresses: Vec<SocketAddr> = found.collect();
+    let found = dial::lookup((host, port)).await;
+    let addresses: Vec<SocketAddr> =
+        found.map_err(|error| Status::bad_request(format!("lookup {host}: {error}")))?;
     if !addresses.iter().all(|address| is_global_unicast(address.ip())) {
         return Err(Status::bad_request("address not allowed"));
     }
     if let [only] = addresses[..] {
         return Ok(only.ip());
     }
-    let connected = tokio::time::timeout(DIAL_TIMEOUT, TcpStream::connect(&addresses[..])).await;
+    let connected = tokio::time::timeout(DIAL_TIMEOUT, dial::connect_any(&addresses)).await;
     let peer = connected
         .unwrap_or_else(|elapsed| Err(elapsed.into()))
         .and_then(|stream| stream.peer_addr());
