@@ -16,8 +16,8 @@ use std::time::Duration;
 use anyhow::Context;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use keelson_base::Shutdown;
 use keelson_base::listener::{self, Connection, Policy};
+use keelson_base::{Shutdown, dial};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, Semaphore, watch};
@@ -178,7 +178,7 @@ impl Route {
         loop {
             let server = choice.borrow_and_update().clone();
             tokio::select! {
-                connected = TcpStream::connect(server) => match connected {
+                connected = dial::connect(server) => match connected {
                     Ok(stream) => return stream,
                     Err(_) => self.connect_failed.notify_one(),
                 },
@@ -192,7 +192,7 @@ impl Route {
 /// Waits for the requests in flight on the previous server. One that is shutting down refuses new connections.
 async fn drain(server: SocketAddr) {
     let is_refused = async {
-        TcpStream::connect(server)
+        dial::connect(server)
             .await
             .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
     };

@@ -11,8 +11,9 @@ use anyhow::{Context, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use http_body_util::{BodyExt, Empty, Limited};
+use keelson_base::tls::{ServerRoots, client_config_for};
+use rustls::ClientConfig;
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
 use serde_json::{Value, json};
 
 use crate::certificates::kubeconfig::{self, Target};
@@ -128,15 +129,8 @@ pub async fn discover(
     let unverified =
         crate::operations::api::retry(limit, async || fetch_signed(endpoint, token).await).await?;
     let cluster = checked(&unverified, token, pins)?;
-    let mut roots = RootCertStore::empty();
-    roots
-        .add(ca_der(&cluster.ca_pem)?)
-        .context("use the cluster's CA")?;
-    let config = ClientConfig::builder_with_provider(keelson_base::tls::provider())
-        .with_safe_default_protocol_versions()
-        .context("TLS versions")?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    let roots = ServerRoots::new(vec![ca_der(&cluster.ca_pem)?]).context("use the cluster's CA")?;
+    let config = client_config_for(roots, None)?;
     let verified = tokio::time::timeout(limit, fetch(endpoint, config))
         .await?
         .context("cannot verify the API server's certificate; check the address and this machine's clock")?;
@@ -242,7 +236,7 @@ async fn fetch(endpoint: &str, config: ClientConfig) -> anyhow::Result<Value> {
         .rsplit_once(':')
         .with_context(|| format!("{endpoint:?} is not HOST:PORT"))?;
     let unreachable = || format!("cannot reach the API server at {endpoint}");
-    let stream = tokio::net::TcpStream::connect(endpoint)
+    let stream = keelson_base::dial::connect(endpoint)
         .await
         .with_context(unreachable)?;
     let bare = host.trim_start_matches('[').trim_end_matches(']').to_owned();

@@ -10,7 +10,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::StreamExt;
-use keelson_base::tls::{self, ServerTrust, Verifier};
+use keelson_base::dial;
+use keelson_base::tls::{self, ServerTrust};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -196,8 +197,9 @@ impl<'a> Search<'a> {
     /// Asks without credentials, which this machine may lack, and with them, which the server may demand.
     async fn is_ready(&self, address: &str) -> bool {
         let anonymous = async {
+            let reached = dial::connect(address).await.ok()?.peer_addr().ok()?;
             let endpoint = health::Endpoint {
-                address: tokio::net::lookup_host(address).await.ok()?.next()?,
+                address: reached,
                 tls: true,
                 path: "/readyz",
             };
@@ -234,7 +236,7 @@ fn member_of(node: SocketAddr) -> SocketAddr {
 
 /// Whether a port neither accepts nor refuses a connection.
 async fn is_filtered(address: SocketAddr) -> bool {
-    match timeout(ANSWER_LIMIT, TcpStream::connect(address)).await {
+    match timeout(ANSWER_LIMIT, dial::connect(address)).await {
         Ok(outcome) => outcome.is_err_and(|error| error.kind() != ErrorKind::ConnectionRefused),
         Err(_) => true,
     }
@@ -283,16 +285,17 @@ impl Endpoint {
         let Ok((host, _)) = split_endpoint(&self.address) else {
             return false;
         };
-        let lookup = tokio::net::lookup_host(self.address.as_str());
+        let lookup = dial::lookup(self.address.as_str());
         let Ok(Ok(addresses)) = timeout(LOOKUP_LIMIT, lookup).await else {
             return false;
         };
         // The balancer asks for `kubernetes`, while a proxy in front of the servers may route by the host's name.
         let attempts = addresses
+            .into_iter()
             .take(ADDRESSES_PER_NAME_MAX)
             .flat_map(|address| [(address, "kubernetes"), (address, host)]);
         let probes = attempts.map(|(address, name)| async move {
-            let Ok(Ok(stream)) = timeout(ANSWER_LIMIT, TcpStream::connect(address)).await else {
+            let Ok(Ok(stream)) = timeout(ANSWER_LIMIT, dial::connect(address)).await else {
                 return false;
             };
             if self.server == Server::PlainEtcd {
@@ -329,12 +332,7 @@ impl ServerTrust for Recorder {
 
 async fn presented_chain(stream: TcpStream, name: &str) -> Option<Vec<pem::Pem>> {
     let shown = Arc::new(OnceLock::new());
-    let config = rustls::ClientConfig::builder_with_provider(tls::provider())
-        .with_safe_default_protocol_versions()
-        .ok()?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Verifier::new(Recorder(Arc::clone(&shown)))))
-        .with_no_client_auth();
+    let config = tls::client_config_for(Recorder(Arc::clone(&shown)), None).ok()?;
     let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
     let name = ServerName::try_from(name.to_owned()).ok()?;
     _ = timeout(ANSWER_LIMIT, connector.connect(name, stream)).await;

@@ -1,7 +1,6 @@
 //! Has the components judge new settings before anything is stopped.
 
 use std::collections::BTreeSet;
-use std::net::ToSocketAddrs;
 use std::path::Path;
 use std::time::Duration;
 
@@ -129,7 +128,7 @@ fn unit_named(settings: &Settings, name: &str) -> Option<Unit> {
 fn require_known_endpoint(old: &Settings, new: &Settings) -> anyhow::Result<()> {
     let endpoint = new.endpoint();
     if new.node.control_plane && endpoint != old.endpoint() {
-        let resolved = endpoint.to_socket_addrs();
+        let resolved = keelson_base::dial::lookup_blocking(&endpoint);
         resolved
             .with_context(|| format!("controlPlaneEndpoint is {endpoint}, which this node cannot resolve"))?;
     }

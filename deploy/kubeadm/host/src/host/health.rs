@@ -156,7 +156,7 @@ impl Endpoint {
             .header("host", self.address.to_string())
             .body(Empty::new())?;
         let call = async {
-            let stream = tokio::net::TcpStream::connect(self.address).await?;
+            let stream = keelson_base::dial::connect(self.address).await?;
             if !self.tls {
                 return exchange(stream, request, bytes_max).await;
             }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::CertificateError::{BadSignature, UnknownIssuer};
-use tokio::net::TcpStream;
 
 use crate::model::servers::Servers;
 use crate::model::settings::Settings;
@@ -42,12 +41,8 @@ pub async fn require_current_ca(settings: &Settings) -> Result<(), CaChanged> {
 
 /// `None` if the handshake says nothing about the issuer.
 async fn is_trusted(settings: &Settings, server: SocketAddr) -> Option<bool> {
-    let mut roots = rustls::RootCertStore::empty();
-    for certificate in keelson_base::tls::load_certs(&settings.layout.pki_file("ca.crt")).ok()? {
-        roots.add(certificate).ok()?;
-    }
-    let config = keelson_base::tls::client_config_trusting(roots, None).ok()?;
-    let stream = TcpStream::connect(server).await.ok()?;
+    let config = keelson_base::tls::client_config(&settings.layout.pki_file("ca.crt"), None).ok()?;
+    let stream = keelson_base::dial::connect(server).await.ok()?;
     let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
     let Err(error) = connector.connect("kubernetes".try_into().ok()?, stream).await else {
         return Some(true);

@@ -5,9 +5,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderValue, Uri};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
-use hyper_util::client::legacy::{self, connect::HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use keelson_base::dial;
+use keelson_base::tls::{ServerRoots, client_config_for};
 use percent_encoding::percent_decode_str;
 use tower::util::BoxCloneSyncService;
 use tower::{BoxError, ServiceExt};
@@ -53,8 +55,7 @@ pub fn client(tls: rustls::ClientConfig) -> Client {
 
 pub fn client_through(proxy: Option<Proxy>, mut tls: rustls::ClientConfig) -> Client {
     tls.alpn_protocols.clear();
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
+    let tcp = dial::Connector::default();
     let plain = match proxy {
         None => Connector::new(tcp.map_err(BoxError::from)),
         Some(proxy) => {
@@ -77,10 +78,8 @@ pub fn client_through(proxy: Option<Proxy>, mut tls: rustls::ClientConfig) -> Cl
 
 /// Trusts the system's CAs and those in `ca`.
 pub fn trusting(ca: Option<&str>) -> anyhow::Result<rustls::ClientConfig> {
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    roots.add_parsable_certificates(certificates(ca)?.into_iter().map(Into::into));
-    Ok(keelson_base::tls::client_config_trusting(roots, None)?)
+    let extra = certificates(ca)?.into_iter().map(Into::into).collect();
+    Ok(client_config_for(ServerRoots::system_and(extra), None)?)
 }
 
 /// The DER form of each certificate in a setting.

@@ -269,8 +269,8 @@ pub fn default_address() -> anyhow::Result<IpAddr> {
 
 /// The address from which this host reaches `HOST:PORT`, preferring IPv4. A local proxy reveals none.
 pub fn source_towards_endpoint(endpoint: &str) -> Option<IpAddr> {
-    let servers = std::net::ToSocketAddrs::to_socket_addrs(endpoint).ok()?;
-    let sources = servers.filter_map(|server| source_towards(server.ip()));
+    let servers = keelson_base::dial::lookup_blocking(endpoint).ok()?;
+    let sources = servers.iter().filter_map(|server| source_towards(server.ip()));
     sources
         .filter(|source| !source.is_loopback())
         .min_by_key(IpAddr::is_ipv6)

@@ -125,9 +125,8 @@ async fn get(
     let response = response.map_err(|error| {
         let error = anyhow::Error::from(error);
         match describe(&error).split_once("invalid peer certificate: ") {
-            // Go accepts a self-signed CA certificate as a server's own, and rustls does not.
-            Some((_, why)) if !why.contains("CaUsedAsEndEntity") => Failure::Untrusted(why.to_owned()),
-            _ => error.into(),
+            Some((_, why)) => Failure::Untrusted(why.to_owned()),
+            None => error.into(),
         }
     })?;
     let challenge = response

@@ -340,7 +340,7 @@ async fn unreachable_kubelets(nodes: &[Node]) -> BTreeMap<String, String> {
         let port = u16::try_from(port).ok().filter(|port| *port != 0)?;
         let address = SocketAddr::new(host, port);
         // The node chooses this address, so nothing is sent to it.
-        let connect = async { Ok(tokio::net::TcpStream::connect(address).await?) };
+        let connect = async { Ok(keelson_base::dial::connect(address).await?) };
         let error = within(CONNECT_TIMEOUT, connect).await.err()?;
         Some((
             node.name_any(),
