@@ -12,8 +12,8 @@ use http_body_util::{BodyExt, Either, Full, LengthLimitError, Limited};
 use hyper::body::{Body, Incoming};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use keelson_base::dial::Connector;
 use keelson_base::listener::{HEADER_LIST_BYTES_MAX, HEADERS_MAX};
 use keelson_machinery::Status;
 use rustls::ClientConfig;
@@ -37,7 +37,7 @@ const REQUEST_HEADERS: [HeaderName; 3] = [ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE]
 const RESPONSE_HEADERS: [HeaderName; 3] = [CONTENT_TYPE, CONTENT_ENCODING, WARNING];
 
 type Outgoing = Either<Full<Bytes>, Incoming>;
-type ApiClient = Client<HttpsConnector<HttpConnector>, Outgoing>;
+type ApiClient = Client<HttpsConnector<Connector>, Outgoing>;
 
 /// The API clients of one browser connection. Sharing them would let one user's watches use up the streams of all.
 pub struct Forwarder {
@@ -51,11 +51,7 @@ pub struct Forwarder {
 impl Forwarder {
     /// Connects on first use.
     pub fn new(server: Authority, tls: ClientConfig, peer: IpAddr) -> Self {
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(limits::CONNECT_TIMEOUT));
-        tcp.set_keepalive(Some(limits::PING_INTERVAL));
+        let tcp = Connector::new(limits::CONNECT_TIMEOUT);
         let https = || {
             HttpsConnectorBuilder::new()
                 .with_tls_config(tls.clone())

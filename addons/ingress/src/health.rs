@@ -14,6 +14,7 @@ use http_body_util::{BodyExt, Empty, Full, Limited};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use keelson_base::Shutdown;
+use keelson_base::dial::Connector;
 use keelson_base::health::{self, Checks};
 use keelson_base::listener::{self, Policy};
 use keelson_base::metrics::{self, Registry};
@@ -77,7 +78,7 @@ impl Health {
 }
 
 async fn work_queues(controller: SocketAddr) -> Option<String> {
-    let client = Client::builder(TokioExecutor::new()).build_http::<Empty<Bytes>>();
+    let client = Client::builder(TokioExecutor::new()).build::<_, Empty<Bytes>>(Connector::default());
     let response = client
         .get(format!("http://{controller}/metrics").parse().ok()?)
         .await

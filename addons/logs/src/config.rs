@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http::{HeaderMap, HeaderValue};
-use rustls::RootCertStore;
+use keelson_base::tls::ServerRoots;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use url::Url;
@@ -62,7 +62,7 @@ pub struct Config {
     pub url: Url,
     pub headers: HeaderMap,
     /// `None` for the system's.
-    pub authorities: Option<RootCertStore>,
+    pub authorities: Option<ServerRoots>,
     pub excluded_namespaces: Vec<String>,
 }
 
@@ -207,12 +207,15 @@ fn authorization(secret: &Data) -> Result<Option<String>, ConfigError> {
     }
 }
 
-fn authorities(pem: &str) -> Option<RootCertStore> {
-    let mut roots = RootCertStore::empty();
+/// Unlike `ServerRoots::from_pem`, this refuses a bundle with a damaged certificate.
+fn authorities(pem: &str) -> Option<ServerRoots> {
+    let mut bundle = Vec::new();
     for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
-        roots.add(certificate.ok()?).ok()?;
+        let certificate = certificate.ok()?;
+        ServerRoots::new(vec![certificate.clone()])?;
+        bundle.push(certificate);
     }
-    (!roots.is_empty()).then_some(roots)
+    ServerRoots::new(bundle)
 }
 
 #[cfg(test)]

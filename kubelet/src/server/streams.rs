@@ -14,7 +14,6 @@ use keelson_proto::cri::v1::{
     AttachRequest, ExecRequest, PodSandboxFilter, PodSandboxState, PortForwardRequest,
 };
 use std::collections::HashMap;
-use tokio::net::TcpStream;
 
 /// Failures before the stream stands, with their status.
 type Refusal = (StatusCode, String);
@@ -215,7 +214,7 @@ async fn proxy(url: &str, mut request: Request<Incoming>) -> Result<Answer, Refu
         .authority()
         .ok_or_else(|| broken(format!("bad address {url:?}")))?
         .clone();
-    let stream = TcpStream::connect((
+    let stream = keelson_base::dial::connect((
         authority.host().trim_matches(['[', ']']),
         authority.port_u16().unwrap_or(80),
     ))

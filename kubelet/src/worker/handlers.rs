@@ -8,10 +8,10 @@ use crate::settings::limits;
 use http_body_util::{BodyExt, Empty};
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction, LifecycleHandler};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use keelson_base::dial;
 use rustls_pki_types::ServerName;
 use std::borrow::Cow;
 use std::time::Duration;
-use tokio::net::TcpStream;
 use url::{Position, Url};
 
 pub(super) const PROBE_AGENT: &str = concat!("kube-probe/1.", keelson_base::kubernetes_minor!());
@@ -191,7 +191,7 @@ pub fn join(host: &str, port: u16) -> String {
 /// Connects and closes.
 pub(crate) async fn tcp(host: &str, port: u16) -> Result<(), Error> {
     let address = join(host, port);
-    TcpStream::connect(&address)
+    dial::connect(&address)
         .await
         .map(drop)
         .map_err(|e| Error::Dial(address, e))
@@ -281,7 +281,7 @@ async fn request(
         request = request.header(name, value);
     }
     let request = request.body(Empty::new())?;
-    let stream = TcpStream::connect(&address)
+    let stream = dial::connect(&address)
         .await
         .map_err(|e| Error::Dial(address, e))?;
     // Hooks have no timeout, so only keepalive notices a peer that has vanished.
@@ -365,7 +365,10 @@ pub(crate) async fn grpc(host: &str, port: u16, service: &str) -> Result<(), Err
         .and_then(|endpoint| endpoint.user_agent(PROBE_AGENT))
         .map_err(Error::GrpcAddress)?;
     let unreachable = |error| Error::GrpcConnect(join(host, port), error);
-    let channel = endpoint.connect().await.map_err(unreachable)?;
+    let channel = endpoint
+        .connect_with_connector(dial::Connector::default())
+        .await
+        .map_err(unreachable)?;
     let mut client = tonic::client::Grpc::new(channel);
     client.ready().await.map_err(unreachable)?;
     let codec = tonic_prost::ProstCodec::<HealthCheckRequest, HealthCheckResponse>::default();

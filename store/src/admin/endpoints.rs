@@ -1,12 +1,16 @@
 //! Connection flags of the administrative subcommands, with failover between endpoints.
 
+use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use keelson_base::dial::Connector;
+use keelson_base::tls::{ServerRoots, Verifier};
 use keelson_store_mvcc::ApiError;
 use tonic::Code;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
 
 use super::{CLIENT_URL, Error, control_node};
 
@@ -56,35 +60,40 @@ impl Endpoints {
         let mut endpoint = Endpoint::from_shared(url.to_owned()).map_err(failed)?;
         if endpoint.uri().scheme_str() == Some("https") {
             let host = endpoint.uri().host().unwrap_or_default();
-            let tls = self.tls()?.domain_name(host.trim_matches(['[', ']']));
-            endpoint = endpoint.tls_config(tls).map_err(failed)?;
+            let (tls, roots) = self.tls()?;
+            let tls = tls.domain_name(host.trim_matches(['[', ']']));
+            let verifier = Arc::new(Verifier::new(roots));
+            endpoint = endpoint.tls_config_with_verifier(tls, verifier).map_err(failed)?;
         }
-        let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT);
+        let connector = Connector::new(CONNECT_TIMEOUT);
         within(self.command_timeout, async {
-            endpoint.connect().await.map_err(failed)
+            endpoint.connect_with_connector(connector).await.map_err(failed)
         })
         .await
     }
 
-    fn tls(&self) -> Result<ClientTlsConfig, Error> {
+    fn tls(&self) -> Result<(ClientTlsConfig, ServerRoots), Error> {
         let read = |path: &Path| std::fs::read(path).map_err(Error::file("read", path));
+        let read_roots = |path: &Path| {
+            let empty = || Error::file("read", path)(io::Error::other("it contains no PEM certificate"));
+            ServerRoots::from_pem(&read(path)?).ok_or_else(empty)
+        };
         let mut tls = ClientTlsConfig::new();
         if self.cacert.is_none()
             && self.cert.is_none()
             && let Some([ca, cert, key]) = control_node::tls_files()
         {
             let identity = Identity::from_pem(read(&cert)?, read(&key)?);
-            return Ok(tls
-                .ca_certificate(Certificate::from_pem(read(&ca)?))
-                .identity(identity));
+            return Ok((tls.identity(identity), read_roots(&ca)?));
         }
-        if let Some(ca) = &self.cacert {
-            tls = tls.ca_certificate(Certificate::from_pem(read(ca)?));
-        }
+        let roots = match &self.cacert {
+            Some(ca) => read_roots(ca)?,
+            None => ServerRoots::system(),
+        };
         if let Some((cert, key)) = self.cert.as_ref().zip(self.key.as_ref()) {
             tls = tls.identity(Identity::from_pem(read(cert)?, read(key)?));
         }
-        Ok(tls)
+        Ok((tls, roots))
     }
 
     /// Runs an idempotent operation on each endpoint in turn until it succeeds, fails permanently or times out.

@@ -2,7 +2,7 @@
 //!
 //! As in etcd, the flags are validated only when the member has no data, because they may be stale afterwards.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 
 use keelson_proto::etcd::etcdserverpb as pb;
 
@@ -139,8 +139,7 @@ pub fn are_same(ours: &[String], theirs: &[String], look_up: impl Fn(&str) -> Ve
 
 /// The addresses of `HOST:PORT`; none when there is no such name.
 pub fn look_up(place: &str) -> Vec<SocketAddr> {
-    let found = place.trim_end_matches('/').to_socket_addrs();
-    found.map(Iterator::collect).unwrap_or_default()
+    keelson_base::dial::lookup_blocking(place.trim_end_matches('/')).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -8,8 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use keelson_base::any_server_config;
-use keelson_base::tls::{TlsError, client_config, client_config_trusting};
-use rustls::RootCertStore;
+use keelson_base::tls::{ServerRoots, TlsError, client_config, client_config_for};
 
 use crate::api::Options;
 use crate::flags::{CLIENT_URL, FEATURE_GATES, Flags, switch};
@@ -231,23 +230,14 @@ impl Config {
                 let own = own.as_ref().map(|(cert, key)| (cert.as_path(), key.as_path()));
                 match ca {
                     Some(ca) => client_config(ca, own),
-                    None => client_config_trusting(machines_roots(), own),
+                    // etcd also verifies peers with the system's roots when it is given no CA.
+                    None => client_config_for(ServerRoots::system(), own),
                 }
                 .map(Some)
             }
             Dial::Unverified { own: (cert, key) } => any_server_config(Some((cert, key))).map(Some),
         }
     }
-}
-
-/// The authorities this machine trusts, by which etcd too judges peers when it is given none.
-fn machines_roots() -> RootCertStore {
-    let mut roots = RootCertStore::empty();
-    let (taken, _) = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    if taken == 0 {
-        tracing::warn!("no system CA certificates found: https peers require --peer-trusted-ca-file");
-    }
-    roots
 }
 
 /// Where clients are served, and where they are told to come. Those served elsewhere than usual could not find a member

@@ -74,7 +74,7 @@ impl Dialer {
         let uri: http::Uri = url.parse().map_err(|_| wrong())?;
         let (host, port) = (uri.host().ok_or_else(wrong)?, uri.port_u16().ok_or_else(wrong)?);
         let host = host.trim_start_matches('[').trim_end_matches(']');
-        let connecting = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect((host, port)));
+        let connecting = tokio::time::timeout(CONNECT_TIMEOUT, keelson_base::dial::connect((host, port)));
         let connected = connecting.await.unwrap_or_else(|late| Err(late.into()));
         let tcp = connected.map_err(|error| std::io::Error::new(std::io::ErrorKind::NotConnected, error))?;
         prepare(&tcp)?;

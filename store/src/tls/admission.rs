@@ -171,8 +171,8 @@ async fn check_address(certificate: &CertificateDer<'_>, address: IpAddr) -> Res
         hosts.collect::<Vec<String>>()
     };
     for host in hosts {
-        let found = tokio::net::lookup_host((host.as_str(), 0)).await;
-        if found.is_ok_and(|mut found| found.any(|found| found.ip().to_canonical() == address)) {
+        let found = keelson_base::dial::lookup((host.as_str(), 0)).await;
+        if found.is_ok_and(|found| found.iter().any(|found| found.ip().to_canonical() == address)) {
             return Ok(());
         }
     }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use http::header::HOST;
-use hyper_util::client::legacy::connect::HttpConnector;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use keelson_base::dial::Connector;
 use kube::api::{DeleteParams, PostParams};
 use kube::{Api, Client};
 use tokio::sync::Mutex;
@@ -92,7 +92,7 @@ pub fn node_addresses(slices: &[Arc<EndpointSlice>]) -> Vec<SocketAddr> {
 
 /// Returns the nodes that did not give the answer in time. A node that is down must not stop all renewals.
 pub async fn await_nodes(nodes: Vec<SocketAddr>, answer: &Answer) -> Vec<SocketAddr> {
-    let transport = Transport::new(HttpConnector::new());
+    let transport = Transport::new(Connector::default());
     let deadline = Instant::now() + PROPAGATION_TIMEOUT;
     let probes = futures::stream::iter(nodes).map(|node| {
         let probe = timeout_at(deadline, await_node(&transport, node, answer));
@@ -102,7 +102,7 @@ pub async fn await_nodes(nodes: Vec<SocketAddr>, answer: &Answer) -> Vec<SocketA
     late.collect().await
 }
 
-async fn await_node(transport: &Transport<HttpConnector>, node: SocketAddr, answer: &Answer) {
+async fn await_node(transport: &Transport<Connector>, node: SocketAddr, answer: &Answer) {
     loop {
         sleep(PROBE_INTERVAL).await;
         let request = http::Request::get(format!("http://{node}{ACME_CHALLENGES}{}", answer.token));

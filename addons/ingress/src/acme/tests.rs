@@ -349,7 +349,7 @@ async fn remembers_the_retry_after_of_a_refusal() {
             .serve_connection(stream, hyper::service::service_fn(refuse))
             .await
     });
-    let transport = transport::Transport::new(hyper_util::client::legacy::connect::HttpConnector::new());
+    let transport = transport::Transport::new(keelson_base::dial::Connector::default());
     transport
         .clone()
         .send(request.body(Default::default()).unwrap(), 0)

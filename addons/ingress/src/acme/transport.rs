@@ -10,14 +10,14 @@ use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::Connect;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
-use hyper_util::client::legacy::connect::{Connect, HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
 use jiff::Timestamp;
-use keelson_base::tls::{TlsError, client_config_trusting};
+use keelson_base::dial;
+use keelson_base::tls::{ServerRoots, TlsError, client_config_for};
 use parking_lot::Mutex;
-use rustls::RootCertStore;
 use tower::ServiceExt;
 use tower::util::BoxCloneSyncService;
 
@@ -88,19 +88,13 @@ pub fn retry_after(headers: &HeaderMap, now: Timestamp) -> Option<Duration> {
 
 /// Reads the host's roots from disk, unless the setting has its own.
 pub fn to_directory(issuer: &Issuer) -> Result<ToDirectory, TlsError> {
-    let roots = issuer.roots().unwrap_or_else(|| {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        roots
-    });
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+    let roots = issuer.roots().unwrap_or_else(ServerRoots::system);
+    let tcp = dial::Connector::new(CONNECT_TIMEOUT);
     let tcp = match issuer.proxy() {
         Some(proxy) => Connector::new(Tunnel::new(proxy, tcp).map_err(BoxError::from)),
         None => Connector::new(tcp.map_err(BoxError::from)),
     };
-    let tls = HttpsConnectorBuilder::new().with_tls_config(client_config_trusting(roots, None)?);
+    let tls = HttpsConnectorBuilder::new().with_tls_config(client_config_for(roots, None)?);
     Ok(Transport::new(
         tls.https_only().enable_http1().wrap_connector(tcp),
     ))

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use http::HeaderName;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
-use keelson_base::tls::provider;
+use keelson_base::tls::{ServerRoots, provider};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use rustls::server::WebPkiClientVerifier;
@@ -68,7 +68,7 @@ pub enum Credentials {
 
 #[derive(Clone, Debug)]
 pub struct Authority {
-    pub roots: Arc<RootCertStore>,
+    pub servers: ServerRoots,
     pub clients: Arc<dyn ClientCertVerifier>,
     pub version: u128,
 }
@@ -147,14 +147,11 @@ pub fn load(purpose: Purpose, data: &Data) -> Result<Credentials, CredentialsErr
             key: Arc::new(certificate()?),
             version,
         }),
-        Purpose::ClientCa | Purpose::GatewayCa => {
-            let roots = roots(required(CA)?)?;
-            Ok(Credentials::Authority(Authority {
-                clients: client_verifier(roots.clone(), data.get(REVOCATIONS))?,
-                roots: Arc::new(roots),
-                version,
-            }))
-        }
+        Purpose::ClientCa | Purpose::GatewayCa => Ok(Credentials::Authority(Authority {
+            clients: client_verifier(roots(required(CA)?)?, data.get(REVOCATIONS))?,
+            servers: server_roots(required(CA)?)?,
+            version,
+        })),
         Purpose::AuthHeaders => {
             let entries = data
                 .iter()
@@ -169,7 +166,7 @@ pub fn load(purpose: Purpose, data: &Data) -> Result<Credentials, CredentialsErr
             let own = has_key.then(certificate).transpose()?;
             let own = own.map(|key| Arc::new(SingleCertAndKey::from(key)));
             let roots = (!has_key || data.contains_key(CA))
-                .then(|| roots(required(CA)?))
+                .then(|| server_roots(required(CA)?))
                 .transpose()?;
             let finish = |config: Result<ClientConfig, _>| {
                 let mut config = config.map_err(|_: keelson_base::tls::TlsError| CredentialsError::Ca)?;
@@ -180,7 +177,7 @@ pub fn load(purpose: Purpose, data: &Data) -> Result<Credentials, CredentialsErr
             };
             Ok(Credentials::Backend {
                 verifying: roots
-                    .map(|roots| finish(keelson_base::tls::client_config_trusting(roots, None)))
+                    .map(|roots| finish(keelson_base::tls::client_config_for(roots, None)))
                     .transpose()?,
                 trusting: finish(keelson_base::any_server_config(None))?,
                 version,
@@ -215,6 +212,10 @@ pub fn version(parts: impl IntoIterator<Item: AsRef<[u8]>>) -> u128 {
         .finalize()
         .iter()
         .fold(0, |version, byte| version << 8 | u128::from(*byte))
+}
+
+fn server_roots(pem: &[u8]) -> Result<ServerRoots, CredentialsError> {
+    ServerRoots::from_pem(pem).ok_or(CredentialsError::Ca)
 }
 
 pub fn roots(pem: &[u8]) -> Result<RootCertStore, CredentialsError> {

@@ -2,27 +2,22 @@
 
 use std::sync::{Arc, LazyLock};
 
-use keelson_base::tls::{ServerTrust, Verifier};
+use keelson_base::tls::{ServerRoots, ServerTrust, Verifier};
 use keelson_client::Key;
-use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::client::{Resumption, verify_server_name};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
+use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertificateError, ClientConfig, RootCertStore};
+use rustls::{CertificateError, ClientConfig};
 use sha2::{Digest, Sha256};
-use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, X509Certificate};
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use crate::credentials::{self, Authority};
 use crate::routing::backend::{SubjectName, Verification};
 use crate::routing::options::secrets::Purpose;
 use crate::state::State;
 
-pub static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    Arc::new(roots)
-});
+pub static SYSTEM_ROOTS: LazyLock<ServerRoots> = LazyLock::new(ServerRoots::system);
 
 pub struct Tls {
     pub config: Arc<ClientConfig>,
@@ -118,11 +113,10 @@ impl Materials<'_> {
             .set_certificate_verifier(Arc::new(Verifier::new(BackendVerifier {
                 roots: authorities
                     .into_iter()
-                    .map(|authority| authority.roots)
+                    .map(|authority| authority.servers)
                     .chain(system)
                     .collect(),
                 names: names.clone(),
-                algorithms: base.crypto_provider().signature_verification_algorithms,
             })));
         if let Some((key, _)) = own {
             config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(key));
@@ -181,25 +175,8 @@ impl ResolvesServerCert for Certificates {
 
 #[derive(Debug)]
 struct BackendVerifier {
-    roots: Vec<Arc<RootCertStore>>,
+    roots: Vec<ServerRoots>,
     names: Vec<SubjectName>,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl BackendVerifier {
-    /// A self-signed certificate is often marked as a CA, which path validation refuses for a server.
-    fn is_trust_anchor(&self, leaf: &CertificateDer, now: UnixTime) -> bool {
-        let mut own = RootCertStore::empty();
-        own.add_parsable_certificates([leaf.clone()]);
-        let is_current = |(_, parsed): (_, X509Certificate)| {
-            ASN1Time::from_timestamp(now.as_secs() as i64).is_ok_and(|now| parsed.validity().is_valid_at(now))
-        };
-        self.roots
-            .iter()
-            .flat_map(|store| &store.roots)
-            .any(|anchor| own.roots.contains(anchor))
-            && X509Certificate::from_der(leaf).is_ok_and(is_current)
-    }
 }
 
 impl ServerTrust for BackendVerifier {
@@ -210,15 +187,13 @@ impl ServerTrust for BackendVerifier {
         _: &ServerName,
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
-        let parsed = ParsedCertificate::try_from(leaf)?;
-        let verdicts = self.roots.iter().map(|roots| {
-            verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all)
-        });
-        if !self.is_trust_anchor(leaf, now) {
-            verdicts
-                .reduce(Result::or)
-                .ok_or(CertificateError::UnknownIssuer)??;
-        }
+        let verdicts = self
+            .roots
+            .iter()
+            .map(|roots| roots.verify_chain(leaf, intermediates, now));
+        verdicts
+            .reduce(Result::or)
+            .ok_or(CertificateError::UnknownIssuer)??;
         match self
             .names
             .iter()
@@ -246,13 +221,12 @@ mod tests {
 
     #[test]
     fn accepts_a_backend_certificate_that_is_itself_the_trusted_ca() {
-        let (trusted, mut roots) = (self_signed(), RootCertStore::empty());
-        roots.add(trusted.clone()).unwrap();
+        let trusted = self_signed();
+        let roots = ServerRoots::new(vec![trusted.clone()]).unwrap();
         let accepts = |leaf: &CertificateDer, name: &str, now| {
             let verifier = BackendVerifier {
-                roots: vec![Arc::new(roots.clone())],
+                roots: vec![roots.clone()],
                 names: vec![SubjectName::Host(name.to_owned())],
-                algorithms: keelson_base::tls::provider().signature_verification_algorithms,
             };
             verifier.verify(leaf, &[], &name.try_into().unwrap(), now).is_ok()
         };

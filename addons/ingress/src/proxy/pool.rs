@@ -14,6 +14,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use keelson_base::dial;
 use keelson_base::tls::TlsError;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
@@ -218,7 +219,15 @@ impl Pool {
     }
 
     async fn dial(&self, address: SocketAddr, upstream: &Upstream) -> Result<TcpStream, Error> {
-        let connected = tokio::time::timeout(upstream.connect_timeout, TcpStream::connect(address)).await;
+        let connecting = async {
+            if !upstream.is_named_host {
+                return dial::connect_any(&[address]).await;
+            }
+            let mut addresses = upstream.endpoints.addresses.clone();
+            addresses.sort_by_key(|other| *other != address);
+            dial::connect_any(&addresses).await
+        };
+        let connected = tokio::time::timeout(upstream.connect_timeout, connecting).await;
         let connected = connected
             .unwrap_or_else(|elapsed| Err(elapsed.into()))
             .map_err(Error::from);

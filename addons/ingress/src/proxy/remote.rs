@@ -1,12 +1,11 @@
 //! Finds authenticators outside the cluster. They must have a certificate that the node trusts.
 
 use std::collections::HashMap;
-use std::net::ToSocketAddrs;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
 
 use super::materials::{SYSTEM_ROOTS, Tls};
 use super::offload::Offload;
@@ -61,11 +60,11 @@ impl Remotes {
     /// Blocks.
     fn resolve(&self, server: (String, u16)) -> Option<Arc<Endpoints>> {
         self.config.get_or_init(|| {
-            keelson_base::tls::client_config_trusting(RootCertStore::clone(&SYSTEM_ROOTS), None)
+            keelson_base::tls::client_config_for(SYSTEM_ROOTS.clone(), None)
                 .ok()
                 .map(Arc::new)
         });
-        let addresses = Vec::from_iter(server.to_socket_addrs().ok()?);
+        let addresses = keelson_base::dial::lookup_blocking(&server).ok()?;
         let endpoints = Arc::new(Endpoints::new(addresses, server.1.into(), HTTPS)?);
         let mut resolved = self.resolved.lock();
         if resolved.len() >= RESOLVED_HOSTS_MAX {

@@ -32,6 +32,7 @@ impl Subrequest {
                     found.ok_or_else(|| Error::authenticator("its name cannot be resolved"))?;
                 let mut upstream = Upstream::of_authenticator(endpoints, 0, true);
                 upstream.tls = Some(tls);
+                upstream.is_named_host = true;
                 upstream
             }
         };

@@ -7,9 +7,10 @@ use bytes::Bytes;
 use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::TokioIo;
-use rustls::RootCertStore;
+use keelson_base::dial;
+use keelson_base::tls::ServerRoots;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{TcpStream, UdpSocket};
+use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
 use url::Position;
@@ -31,9 +32,9 @@ impl Transport {
     pub fn new(config: &Config, client: Option<kube::Client>) -> Result<Self, ConfigError> {
         let roots = config
             .uses_tls()
-            .then(|| config.authorities.clone().unwrap_or_else(system_roots));
+            .then(|| config.authorities.clone().unwrap_or_else(ServerRoots::system));
         let tls = roots
-            .map(|roots| keelson_base::tls::client_config_trusting(roots, None))
+            .map(|roots| keelson_base::tls::client_config_for(roots, None))
             .transpose()?;
         Ok(Self {
             address: Address::new(config.address(), client),
@@ -97,10 +98,8 @@ impl Transport {
     }
 
     pub async fn send_datagrams(&self, messages: impl Iterator<Item = String>) -> io::Result<()> {
-        let target = tokio::net::lookup_host(self.address.resolve().await?)
-            .await?
-            .next()
-            .ok_or(io::ErrorKind::NotFound)?;
+        let addresses = dial::lookup(self.address.resolve().await?).await?;
+        let target = *addresses.first().ok_or(io::ErrorKind::NotFound)?;
         let socket = UdpSocket::bind(if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).await?;
         socket.connect(target).await?;
         for message in messages {
@@ -110,7 +109,7 @@ impl Transport {
     }
 
     async fn connect(&self) -> io::Result<Box<dyn Stream>> {
-        let stream = TcpStream::connect(self.address.resolve().await?).await?;
+        let stream = dial::connect(self.address.resolve().await?).await?;
         stream.set_nodelay(true)?;
         let Some(tls) = &self.tls else {
             return Ok(Box::new(stream));
@@ -118,10 +117,4 @@ impl Transport {
         let name = self.address.host.clone().try_into().map_err(io::Error::other)?;
         Ok(Box::new(tls.connect(name, stream).await?))
     }
-}
-
-fn system_roots() -> RootCertStore {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    roots
 }

@@ -325,9 +325,8 @@ mod tests {
         root: &Signer,
         ip: &str,
     ) -> anyhow::Result<u8> {
-        let mut roots = rustls::RootCertStore::empty();
-        roots.add(root.root.clone()).unwrap();
-        let client = tls::client_config_trusting(roots, None).unwrap();
+        let roots = tls::ServerRoots::new(vec![root.root.clone()]).unwrap();
+        let client = tls::client_config_for(roots, None).unwrap();
         let connector = tokio_rustls::TlsConnector::from(Arc::new(client));
         let name = ServerName::try_from(ip.to_owned()).unwrap();
         let address = server.local_addr().unwrap();

@@ -135,7 +135,7 @@ impl Target {
         ));
         if self.ports.contains(&port) {
             for address in &self.addresses {
-                let attempt = TcpStream::connect((address.as_str(), port));
+                let attempt = keelson_base::dial::connect((address.as_str(), port));
                 error = match tokio::time::timeout(limits::UNIT_DIAL_TIMEOUT, attempt).await {
                     Ok(Ok(stream)) => return Ok(stream),
                     Ok(Err(refused)) => refused,

@@ -31,6 +31,8 @@ pub struct Upstream {
     pub keeps_case: bool,
     /// Whether the pool may repeat a request that a backend may have received.
     pub may_repeat: bool,
+    /// The endpoints are the addresses of one name, so a connection to any of them serves for the chosen one.
+    pub is_named_host: bool,
     _seal: Seal,
 }
 
@@ -59,6 +61,7 @@ impl Upstream {
             tls: None,
             keeps_case: false,
             may_repeat: true,
+            is_named_host: false,
             _seal: Seal,
         }
     }
@@ -73,6 +76,7 @@ impl Upstream {
             turn: backend.next_turn(),
             keeps_case: options.like_nginx,
             may_repeat: true,
+            is_named_host: false,
             endpoints,
             protocol,
             connect_timeout: options.connect_timeout,

@@ -383,8 +383,7 @@ async fn streams_grpc_both_ways_over_tls_with_the_hosts_certificate() {
     let ingress = annotated(with_tls(web(), "a.test"), "backend-protocol", "GRPC");
     let proxy = Proxy::start("", ingress, &[echo().await]).await;
     let key = crate::certificate::load(&tls_secret("a.test")).unwrap();
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add(key.cert[0].clone()).unwrap();
+    let roots = keelson_base::tls::ServerRoots::new(key.cert.clone()).unwrap();
     proxy.shared.state.set_credentials(
         Purpose::Certificate.of(&Key::new("one", "tls")),
         Some(Credentials::Certificate {
@@ -392,7 +391,7 @@ async fn streams_grpc_both_ways_over_tls_with_the_hosts_certificate() {
             version: 0,
         }),
     );
-    let mut config = keelson_base::tls::client_config_trusting(roots, None).unwrap();
+    let mut config = keelson_base::tls::client_config_for(roots, None).unwrap();
     config.alpn_protocols = vec!["h2".into()];
     let stream = TcpStream::connect(proxy.https).await.unwrap();
     let stream = tokio_rustls::TlsConnector::from(Arc::new(config))

@@ -238,7 +238,8 @@ async fn remote_authenticator_needs_a_trusted_certificate() {
             &format!("https://localhost:{}/", server.port()),
         );
         let proxy = Proxy::start("", ingress, &backend).await;
-        let trusted = keelson_base::tls::client_config_trusting(ca.roots(), None).unwrap();
+        let roots = keelson_base::tls::ServerRoots::new(vec![ca.0.der().clone()]).unwrap();
+        let trusted = keelson_base::tls::client_config_for(roots, None).unwrap();
         proxy.shared.remotes.config.set(Some(Arc::new(trusted))).unwrap();
         assert_has(&proxy.ask("GET /", "\n").await, &[expected]);
     }

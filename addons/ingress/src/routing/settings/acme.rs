@@ -1,9 +1,7 @@
 //! The setting that names an ACME directory, and the annotations that tell who issues a certificate.
 
+use keelson_base::tls::ServerRoots;
 use kube::api::ObjectMeta;
-use rustls::RootCertStore;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use serde::Deserialize;
 use url::Url;
 
@@ -57,7 +55,7 @@ impl Issuer {
         if issuer.email.as_deref().is_some_and(|email| !is_address(email)) {
             return Err(OptionError::Invalid("given one address as email"));
         }
-        if issuer.roots().is_some_and(|roots| roots.is_empty()) {
+        if issuer.ca_bundle.is_some() && issuer.roots().is_none() {
             return Err(OptionError::Invalid("given PEM certificates as ca-bundle"));
         }
         if issuer
@@ -87,11 +85,8 @@ impl Issuer {
     }
 
     /// `None` stands for the host's roots.
-    pub fn roots(&self) -> Option<RootCertStore> {
-        let certificates = CertificateDer::pem_slice_iter(self.ca_bundle.as_ref()?.as_bytes());
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates.map_while(Result::ok));
-        Some(roots)
+    pub fn roots(&self) -> Option<ServerRoots> {
+        ServerRoots::from_pem(self.ca_bundle.as_ref()?.as_bytes())
     }
 }
 

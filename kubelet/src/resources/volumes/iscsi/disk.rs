@@ -25,7 +25,7 @@ struct Session {
 
 impl Session {
     async fn find(lun: &Lun, portal: &str) -> Option<Session> {
-        let addresses: Vec<SocketAddr> = tokio::net::lookup_host(portal).await.ok()?.collect();
+        let addresses = keelson_base::dial::lookup(portal).await.ok()?;
         entries(Path::new(SESSIONS)).find_map(|name| {
             let (id, dir) = (name.strip_prefix("session")?, Path::new(SESSIONS).join(&name));
             let connection = PathBuf::from(format!("/sys/class/iscsi_connection/connection{id}:0"));
