@@ -272,6 +272,10 @@ fn client_with_new_certificate(directory: &Path) -> Result<Client> {
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_no_client_auth();
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the test's client is independent of the product"
+    )]
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);

@@ -39,6 +39,10 @@ impl Api {
         let https = HttpsConnectorBuilder::new()
             .with_tls_config(tls.with_root_certificates(roots).with_no_client_auth())
             .https_only();
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the test's client is independent of the product"
+        )]
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);
         tcp.enforce_http(false);

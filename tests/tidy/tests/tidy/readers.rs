@@ -1,12 +1,15 @@
-//! An input that grants something has one reader, so that its check and its use cannot disagree.
+//! An input that grants something has one reader, so that its check and its use cannot disagree. So has each
+//! question about the host or a peer, so that all programs get the same answer.
 //!
-//! `clippy.toml` guards the parsers of certificates. The rules here need a scope, which clippy does not offer.
+//! `clippy.toml` guards the parsers of certificates, lookups and the system's roots. The rules here need a scope, or
+//! must spare the tests. Clippy offers neither.
 
 use keelson_tidy::source::{self, compact};
 
 use crate::{report, root};
 
 /// In the files below `scopes`, only the `readers` may contain one of the `marks`. Marks have no white space.
+/// A reader is a path or its beginning.
 struct Rule {
     input: &'static str,
     marks: &'static [&'static str],
@@ -105,6 +108,46 @@ const RULES: &[Rule] = &[
         // No pod writes the store's directory.
         readers: &["store/disk/src/sled_engine.rs"],
     },
+    Rule {
+        input: "a peer's address to dial it",
+        marks: &[
+            "TcpStream::connect(",
+            "HttpConnector",
+            "build_http",
+            "endpoint.connect()",
+            "connect_lazy(",
+            "Client::connect(",
+            "Client::try_default(",
+        ],
+        scopes: &[""],
+        // A resolver is given by its address, and the DNS server has its own order of attempts.
+        readers: &["lib/base/src/dial.rs", "addons/dns/src/exchange.rs"],
+    },
+    Rule {
+        input: "the roots that verify a server",
+        marks: &[
+            "ClientConfig::builder",
+            "with_root_certificates",
+            "WebPkiServerVerifier",
+            "ca_certificate(Certificate::",
+            "ca-certificates.crt",
+        ],
+        scopes: &[""],
+        readers: &["lib/base/src/tls"],
+    },
+    Rule {
+        input: "the host's addresses",
+        marks: &["getifaddrs", "address().get()"],
+        scopes: &[""],
+        // The second serves the programs that configure interfaces, which need their indexes and link addresses.
+        readers: &["lib/base/src/host", "lib/hostnet/src/"],
+    },
+    Rule {
+        input: "the host's resolvers",
+        marks: &["/run/systemd/resolve"],
+        scopes: &[""],
+        readers: &["lib/base/src/host"],
+    },
 ];
 
 #[test]
@@ -127,9 +170,13 @@ fn inputs_have_one_reader() {
             scopes.iter().any(|scope| path.starts_with(scope)) && marks.iter().any(|mark| code.contains(mark))
         };
         let found = Vec::from_iter(files.iter().filter(reads).map(|(path, _)| *path));
-        let others = found.iter().filter(|path| !readers.contains(path));
+        let others = found
+            .iter()
+            .filter(|path| !readers.iter().any(|reader| path.starts_with(*reader)));
         wrong.extend(others.map(|path| format!("{path} reads {input}; use {}", readers[0])));
-        let stale = readers.iter().filter(|reader| !found.contains(reader));
+        let stale = readers
+            .iter()
+            .filter(|reader| !found.iter().any(|path| path.starts_with(**reader)));
         wrong.extend(stale.map(|reader| format!("{reader} no longer reads {input}; update the rule")));
     }
     report("inputs with another reader", &wrong);
