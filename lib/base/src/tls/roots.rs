@@ -1,6 +1,6 @@
 //! The roots that a client trusts: a CA bundle, or the system's.
 //!
-//! A server's chain is verified as Go does it, for certificates that work with upstream's programs and that WebPKI refuses.
+//! Chains are verified as in Go, which accepts some certificates that WebPKI refuses.
 
 use std::sync::Arc;
 
