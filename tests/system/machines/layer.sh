@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Prints a directory that adds Debian packages to a root file system as an overlay layer. It is made on first use,
 # beside BASE, which does not change.
-#   layer.sh BASE PACKAGE...
+#   layer.sh BASE PACKAGE...      each is a name or one of apt's patterns
 set -euo pipefail
 base=${1:?usage: layer.sh BASE PACKAGE...}
 mapfile -t packages < <(printf '%s\n' "${@:2}" | sort -u)

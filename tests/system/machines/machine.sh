@@ -28,7 +28,7 @@ machines_up() {
     outside ip link add $machines_bridge type bridge
     outside ip address add 10.98.7.254/24 dev $machines_bridge
     outside ip link set $machines_bridge up
-    outside bash -ec "$(profile network)"
+    outside env work="$work" repo="$profiles_dir/../../.." bash -ec "$(profile network)"
 }
 
 # Removes the machines, their network and the programs beside them, also those of a run that was killed.
@@ -37,6 +37,8 @@ machines_down() {
     for pid in "$work"/*.pid; do
         [ ! -e "$pid" ] || { pid=${pid##*/}; machine_off "${pid%.pid}"; }
     done
+    # The namespace is asked too, because the ids of a killed run may belong to other processes by now.
+    [ ! -e "$work/daemons" ] || ip netns pids "$machines_netns" | grep -xFf "$work/daemons" | xargs -r kill || true
     [ ! -e "/run/netns/$machines_netns" ] || ip netns del "$machines_netns"
     ! mountpoint -q "$work" || umount -R -l "$work"
     rm -rf "$work" "$work.programs"
@@ -48,6 +50,7 @@ machine_create() {
     mkdir -p "$root" "$work/$name.files"/{upper,work,containerd}
     mount -t overlay overlay "$root" \
         -o "lowerdir=$(profile_layers "$base"),upperdir=$work/$name.files/upper,workdir=$work/$name.files/work${overlay_options:+,$overlay_options}"
+    echo "$number" > "$work/$name.files/number"
     echo "$name" > "$root/etc/hostname"
     printf '127.0.0.1 localhost\n10.98.7.%s %s\n' "$number" "$name" > "$root/etc/hosts"
     # Its kubelet sees this machine's disk, which others fill.
@@ -94,11 +97,11 @@ enter_machine_cgroups() {
 
 # machine_boot NAME: switches a machine on; returns once systemd has started the container runtime.
 machine_boot() {
-    local name=$1 end options
+    local name=$1 end options link ready
     mapfile -t options <<< "$(profile nspawn)"
     [ -n "${options[0]}" ] || options=()
-    # After a power cut, the kernel may not have removed the old link yet.
-    outside ip link delete "vb-$name" 2> /dev/null || true
+    # After a power cut, the kernel may not have removed the old links yet.
+    for link in {vb,vx}-"$name"; do outside ip link delete "$link" 2> /dev/null || true; done
     (
         enter_machine_cgroups "$name"
         exec setsid nsenter --net="/run/netns/$machines_netns" systemd-nspawn --quiet --boot --register=no --keep-unit \
@@ -114,6 +117,8 @@ machine_boot() {
         sleep 0.2
     done
     outside env name="$name" bash -ec "$(profile link)"
+    ready=$(profile ready)
+    [ -z "$ready" ] || poll=0.2 until_true 60 "machine $name is ready" machine "$name" sh -ec "$ready"
 }
 
 # The process number 1 of a machine, as the host numbers it.
@@ -128,13 +133,15 @@ machine_leader() {
 
 # machine NAME COMMAND...: runs a command inside.
 machine() {
-    local leader
+    local leader files=$work/$1.files
     leader=$(machine_leader "$1") || { echo "machine $1 is not running" >&2; return 1; }
     shift
     if [ -n "${KEELSON_PROFILES:-}" ]; then
         # shellcheck disable=SC2046
         case $(printf '<%s>' "$@") in
-            *'<kubeadm><init>'* | *'<kubeadm><join>'* | *'<kubeadm><restore>'*) set -- $(profile environment) "$@" $(profile flags) ;;
+            *'<kubeadm><init>'* | *'<kubeadm><join>'* | *'<kubeadm><restore>'*)
+                set -- $(profile environment) "$@" $(profile flags | sed "s/NUMBER/$(< "$files/number")/")
+                ;;
             *) set -- $(profile environment) "$@" ;;
         esac
     fi

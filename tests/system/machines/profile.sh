@@ -13,12 +13,14 @@ profile() {
     done
 }
 
+has_profile() { [[ ,${KEELSON_PROFILES:-}, = *,$1,* ]]; }
+
 # profile_layers LOWERDIR: overlay's option with the profiles' packages, which lie right above the last directory.
 profile_layers() {
-    local packages layer lowest=${1##*:}
-    packages=$(profile packages) || return
-    # shellcheck disable=SC2086
-    [ -z "$packages" ] || layer=$("$profiles_dir/layer.sh" "$lowest" $packages): || return
+    local text packages layer lowest=${1##*:}
+    text=$(profile packages) || return
+    read -ra packages <<< "${text//$'\n'/ }"
+    [ -z "$text" ] || layer=$("$profiles_dir/layer.sh" "$lowest" "${packages[@]}"): || return
     echo "${1%"$lowest"}${layer:-}$lowest"
 }
 
@@ -26,6 +28,7 @@ profile_layers() {
 profile_files() {
     local one all=${KEELSON_PROFILES:-}
     for one in ${all//,/ }; do
-        env -C "$1" name="$2" number="$3" repo="$profiles_dir/../../.." bash -euc "$(KEELSON_PROFILES=$one profile files)"
+        env -C "$1" name="$2" number="$3" work="${work:-}" repo="$profiles_dir/../../.." \
+            bash -euc "$(KEELSON_PROFILES=$one profile files)"
     done
 }
