@@ -4,17 +4,19 @@
 # while, its power cut and back; the first machine shut down and back; kubeadm reset on both; the same machines once
 # more, from configuration files, and with another pod network.
 #   two.sh [BIN_DIR]      programs from BIN_DIR (default target/release)
-# The machines have a firewall, and their bridge drops pod addresses, unless KEELSON_PROFILES names other profiles.
+# The machines are lived-in servers with a firewall, and their bridges drop pod addresses, unless KEELSON_PROFILES names
+# other profiles. The steps of lived-in.sh run only with that profile.
 # shellcheck disable=SC2016
-export KEELSON_PROFILES=${KEELSON_PROFILES-ufw,cloud}
+export KEELSON_PROFILES=${KEELSON_PROFILES-ufw,cloud,lived-in}
 . "$(dirname "$(realpath "$0")")/cluster.sh"
+. "$here/lived-in.sh"
 # Links on the disk take no memory.
 programs=$work.programs
 poll=0.2
 
 create_machines() {
     local name
-    machines_with_programs 'one two' keelson-local-storage
+    machines_with_programs 'one two' keelson-local-storage cloud-controller-manager
     for name in one two; do
         import_image $name pause
         inventory $name > "$work/$name.before"
@@ -84,11 +86,13 @@ machine_joins() {
     fails_with 'already a node (worker two)' machine two "${join[@]}"
 }
 
-# Only one optional add-on's program is installed.
+addon_row() { machine one kubeadm addon list | grep "^$1 "; }
+
+# Of the optional add-ons' programs, only those of local storage and the load balancer are installed.
 addons_are_switched() {
     grep -qF 'skipping the ingress add-on' "$work/init.log"
     fails_with 'keelson-ingress is not installed' machine one kubeadm addon enable ingress
-    until_true 60 "the default add-on runs on both machines" shows 2/2 machine one kubeadm addon list
+    until_true 60 "the default add-on runs on both machines" shows 2/2 addon_row local-storage
     machine one kubeadm addon disable local-storage
     fails_with NotFound k get storageclass local-path
     test ! -e "$work/two/etc/systemd/system/keelson-local-storage.service"
@@ -320,8 +324,15 @@ machines_are_reset() {
     done
 }
 
+lived_in_steps=() slow_pull_step=''
+if has_profile lived-in; then
+    lived_in_steps=(host_network_pods_resolve_services pods_reach_their_servers_name unknown_names_get_nxdomain
+        load_balancer_answers_outside load_balancer_leaves_ssh_alone)
+    slow_pull_step=cancelled_pull_keeps_imported_images
+fi
+
 run_steps create_machines control_plane_comes_up secrets_are_private tokens_are_managed wrong_tokens_are_refused \
     machine_joins addons_are_switched stopped_agent_shows_in_the_status pods_run_on_both traffic_flows \
-    streams_reach_the_joined_machine components_show_as_pods node_is_silent_for_a_while power_is_cut \
-    certificates_are_renewed machine_comes_back control_plane_reboots machines_are_reset cluster_is_made_from_files \
-    machines_are_reset pod_network_is_replaced
+    "${lived_in_steps[@]}" "$slow_pull_step" streams_reach_the_joined_machine components_show_as_pods \
+    node_is_silent_for_a_while power_is_cut certificates_are_renewed machine_comes_back control_plane_reboots \
+    "${lived_in_steps[@]}" machines_are_reset cluster_is_made_from_files machines_are_reset pod_network_is_replaced
