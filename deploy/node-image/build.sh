@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Builds the node image for kind, Docker and podman from a Keelson package and Debian 12's packages. Needs root.
+# Builds the node image for kind, Docker and podman from a Keelson package and Debian 13's packages. Needs root.
 #   deploy/node-image/build.sh [OPTION...]
 #     --package FILE         the Debian package (default: build one with deploy/package/build.sh)
 #     --out DIR              output directory (default: target/packages)
-#     --cache DIR            keep Debian's root file system here; delete it to get Debian's updates
+#     --cache DIR            keep Debian's files here; delete them to get Debian's updates
 #     --no-compress          faster, for tests
 # Another architecture than this machine's needs qemu-user-static in binfmt_misc.
 set -euo pipefail
@@ -33,10 +33,16 @@ masked=(systemd-{sysctl,modules-load,binfmt,pstore,random-seed,remount-fs,logind
     proc-sys-fs-binfmt_misc.{automount,mount} sys-kernel-{config,debug,tracing}.mount kmod-static-nodes.service
     getty.target console-getty.service {apt-daily,apt-daily-upgrade,dpkg-db-backup,e2scrub_all,fstrim}.timer e2scrub_reap.service)
 
+# install_files DEB...
+install_files() {
+    install -D -t "$root/packages" "$@"
+    chroot "$root" dpkg --force-unsafe-io --install --recursive /packages > "$work/dpkg.log" 2>&1 ||
+        fail "dpkg failed: $(tail "$work/dpkg.log")"
+    rm -r "$root/packages"
+}
+
 install_package() {
-    cp "$package" "$root/keelson.deb"
-    chroot "$root" dpkg --force-unsafe-io --install /keelson.deb > "$work/dpkg.log" 2>&1 || fail "dpkg failed: $(tail "$work/dpkg.log")"
-    rm "$root/keelson.deb"
+    install_files "$package"
     [ -x "$root/usr/lib/keelson/bin/kubectl" ] || fail "$package has no kubectl, which kind runs on the node"
     # Outside the package's directory kubeadm runs the programs in place. Otherwise each node would copy them.
     mv "$root/usr/lib/keelson/bin" "$root/usr/lib/keelson/in-place"
@@ -46,7 +52,9 @@ install_package() {
 configure() {
     local name unit
     cp -r --no-preserve=ownership,mode "$here/files/." "$root/"
-    for name in entrypoint create-cluster follow-address; do install -D "$here/bin/$name.sh" "$root/usr/lib/keelson-node/$name"; done
+    for name in entrypoint create-cluster follow-address allow-mirrors; do
+        install -D "$here/bin/$name.sh" "$root/usr/lib/keelson-node/$name"
+    done
     for name in crictl kubeconfig; do install "$here/bin/$name.sh" "$root/usr/local/bin/$name"; done
     chroot "$root" /usr/bin/kubeadm version -o short > "$root/kind/version"
     for unit in "${masked[@]}"; do ln -sf /dev/null "$root/etc/systemd/system/$unit"; done
@@ -59,11 +67,12 @@ trim() {
     find "$root/usr/share/doc" ! -type d ! -name copyright ! -path '*/doc/keelson/*' -delete
     rm -rf "$root"/usr/share/{man,info,locale}/* "$root"/var/{cache/apt,lib/apt/lists,log}/* "${root:?}"/dev/* "$root/.packages" \
         "$root"/etc/{hostname,resolv.conf} "$root/var/lib/dbus/machine-id"
-    # Shims that containerd no longer selects, plugins for physical networks, and converters for legacy character sets.
-    rm -rf "$root"/usr/bin/containerd-shim{,-runc-v1} "$root"/usr/lib/*/gconv \
+    # The runtimes' test programs, plugins for physical networks, and converters for legacy character sets.
+    rm -rf "$root"/usr/lib/{containerd,cni/cni-bridge-fp,*/gconv} \
+        "$root"/usr/sbin/{fs-idmap,pidfd-kill,recvtty,remap-rootfs,sd-helper,seccompagent} \
         "$root"/usr/lib/cni/{dhcp,firewall,host-device,ipvlan,macvlan,sbr,static,vlan,vrf}
     : > "$root/etc/machine-id"
-    printf 'deb http://deb.debian.org/debian bookworm main\n' > "$root/etc/apt/sources.list"
+    (. "$here/../lib/download.sh" && public_debian_mirror) | sed 's/.*/deb & trixie main/' > "$root/etc/apt/sources.list"
 }
 
 # A docker archive with one layer. Unlike deploy/images/archive.sh it keeps owners, and sets a volume and a stop signal.
@@ -87,9 +96,11 @@ trap 'rm -rf --one-file-system "$work"' EXIT
 [ -n "$package" ] || package=$("$repo/deploy/package/build.sh" --format deb --no-compress --out "$work" | tail -n 1)
 version=$(dpkg-deb --field "$package" Version)
 arch=$(dpkg-deb --field "$package" Architecture)
-root=$work/root debian=${cache:-$work}/debian-$arch file=$out/keelson-node-$version-linux-$arch.tar
-ARCH=$arch SUITE=bookworm "$repo/tests/system/machines/debian.sh" "$debian" ca-certificates curl iptables jq
+root=$work/root debian=${cache:-$work}/trixie-$arch file=$out/keelson-node-$version-linux-$arch.tar
+ARCH=$arch SUITE=trixie "$repo/tests/system/machines/debian.sh" "$debian" ca-certificates curl iptables jq
+"$here/runtime.sh" "$debian" "$debian-runtime"
 cp -a "$debian" "$root"
+install_files "$debian-runtime"/*.deb
 install_package
 configure
 trim

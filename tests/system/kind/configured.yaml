@@ -14,4 +14,4 @@ kubeadmConfigPatches:
 containerdConfigPatches:
   - |
     [plugins."io.containerd.grpc.v1.cri"]
-      max_concurrent_downloads = 7
+      max_container_log_line_size = 7777

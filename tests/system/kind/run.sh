@@ -11,7 +11,7 @@ bin=$(realpath "${1:?usage: run.sh BIN_DIR}")
 state=${KEELSON_MACHINES:-/var/lib/keelson/machines}
 kept=$state/kind work=$state/kind/run engine=${ENGINE:-podman} poll=${POLL:-0.5}
 image=keelson.local/node
-suite=kind steps=(one_node three_nodes configured without_network restart lone_container)
+suite=kind steps=(one_node three_nodes configured local_registry without_network restart lone_container)
 . "$here/../machines/assert.sh"
 . "$here/../machines/steps.sh"
 . "$here/engine.sh"
@@ -40,6 +40,8 @@ tear_down() {
 if [ "${2:-}" != --isolated ]; then
     if [[ " ${STEPS:-image} " = *" image "* ]] || ! compgen -G "$kept/packages/*.tar" > /dev/null; then build_image; fi
     [ "${2:-}" != --build ] || exit 0
+    REGISTRY=$("$repo/tests/harness/reference/fetch.sh" docker-registry)/docker-registry
+    export REGISTRY
     KIND=${KIND:-$("$repo/tests/harness/reference/fetch.sh" kind)/kind} exec "$repo/tests/harness/isolated.sh" "$0" "$bin" --isolated
 fi
 

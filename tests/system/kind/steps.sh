@@ -71,6 +71,7 @@ one_node() {
     is_healthy $control
     equals standard k get storageclass -o \
         jsonpath='{.items[?(@.metadata.annotations.storageclass\.kubernetes\.io/is-default-class=="true")].metadata.name}'
+    shows containerd://2. k get nodes -o wide
     fails_with NotFound k get apiservice v1beta1.metrics.k8s.io
     equals '' on $control systemctl --failed --no-legend
 
@@ -106,9 +107,39 @@ configured() {
     equals '77 patched' k get node $control -o jsonpath='{.status.capacity.pods} {.metadata.labels.made}'
     shows event-ttl=7m on $control systemctl cat kube-apiserver
     # The running daemon logs its configuration.
-    shows MaxConcurrentDownloads:7 on $control journalctl -u containerd
+    on $control journalctl -u containerd | grep 'maxContainerLog[A-Za-z]*Size[\":]*7777' > /dev/null
     shows 'search corp.test' on $control cat /etc/resolv.conf
     say "mounts and patches have their effect"
+}
+
+# start_registry: a container named kind-registry in kind's network, which holds web:1.
+start_registry() {
+    echo '{version: 0.1, storage: {inmemory: {}}, http: {addr: ":5000"}}' > "$work/registry.yaml"
+    $engine run --detach --name kind-registry --network kind --volume "$REGISTRY:/registry:ro" \
+        --volume "$work/registry.yaml:/registry.yaml:ro" --entrypoint /registry "$image" serve /registry.yaml > /dev/null
+    $engine exec --interactive $control ctr --namespace push images import --no-unpack - < "$kept/images/web.tar" > /dev/null
+    until_true 60 "the registry has an image" \
+        on $control ctr --namespace push images push --plain-http kind-registry:5000/web:1 keelson.local/web:1
+}
+
+# pull_from_local_registry [PATCH]: creates a cluster with that patch for containerd, and follows kind's recipe.
+pull_from_local_registry() {
+    create_cluster "${1:+containerdConfigPatches: [$(jq -n --arg patch "$1" '$patch')]}"
+    start_registry
+    [[ ${1:-} = *mirrors* ]] || echo '[host."http://kind-registry:5000"]' |
+        $engine exec --interactive $control install -D -m 644 /dev/stdin /etc/containerd/certs.d/localhost:5001/hosts.toml
+    until_true 30 "a pod is created" k run pulled --image localhost:5001/web:1 --image-pull-policy Always
+    k wait --for=condition=Ready --timeout=90s pod/pulled > /dev/null
+    say "it runs an image from the local registry"
+    remove_containers
+}
+
+# Today's recipe has no patch. Its two predecessors set config_path, and a mirror.
+local_registry() {
+    local table='plugins."io.containerd.grpc.v1.cri".registry'
+    pull_from_local_registry
+    pull_from_local_registry "[$table]"$'\nconfig_path = "/etc/containerd/certs.d"'
+    pull_from_local_registry "[$table.mirrors.\"localhost:5001\"]"$'\nendpoint = ["http://kind-registry:5000"]'
 }
 
 ptp_configuration() {

@@ -13,13 +13,15 @@ cp -al "$kept"/{packages,images} "$files/state/kind/"
 cp -r "$here" "$files/tests/system/"
 cp "$here"/../machines/{assert,steps}.sh "$files/tests/system/machines/"
 cp "${KIND:-$("$here/../../harness/reference/fetch.sh" kind)/kind}" "$files/kind"
+cp "$("$here/../../harness/reference/fetch.sh" docker-registry)/docker-registry" "$files/registry"
 cat > "$files/guest" << GUEST
 #!/bin/sh -e
 test -e /sys/fs/cgroup/cgroup.controllers
 # qemu reuses its translations only for code at the same address.
 sysctl -q kernel.randomize_va_space=0
 systemctl stop docker.socket docker.service
-export ENGINE=docker KIND=/test/kind KEELSON_MACHINES=/test/state POLL=2 STEPS='${STEPS:-one_node lone_container three_nodes}'
+export ENGINE=docker KIND=/test/kind REGISTRY=/test/registry KEELSON_MACHINES=/test/state POLL=2
+export STEPS='${STEPS:-one_node lone_container three_nodes}'
 exec /test/tests/system/kind/run.sh /test --isolated
 GUEST
 
