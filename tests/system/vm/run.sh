@@ -8,6 +8,7 @@
 # KEELSON_VM_PACKAGES replaces the extra Debian packages (docker.io and two mkfs). The files in KEELSON_VM_FILES appear in /test.
 # KEELSON_VM_SUITE=trixie selects Debian 13, and KEELSON_VM_ARCH=arm64 that architecture. With KEELSON_VM_NETNS, the machine
 # has a network card at tap0 in that network namespace. KEELSON_VM_OPTIONS adds options for qemu.
+# On Debian 13, KEELSON_VM_CONTAINERD=2 adds the packages of containerd 2 and its runc to /test.
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 repo=$here/../../..
@@ -44,6 +45,11 @@ if [ $blank = yes ]; then
 elif [ "$arch" = amd64 ]; then
     install "$(command -v kubectl)" "$root/usr/local/bin/kubectl"
 fi
+case ${KEELSON_VM_SUITE:-}/${KEELSON_VM_CONTAINERD:-} in
+    */) ;;
+    trixie/2) "$repo/deploy/node-image/runtime.sh" "$base" "$base-runtime"; cp "$base-runtime"/*.deb "$root/test/" ;;
+    *) echo "KEELSON_VM_CONTAINERD must be 2, and needs KEELSON_VM_SUITE=trixie" >&2; exit 2 ;;
+esac
 install "$script" "$root/test/script"
 install -m 644 "$here"/../machines/{assert,steps}.sh "$here/init.yaml" "$root/test/"
 sed "s/ttyS1/$port/" "$here/test.service" > "$root/etc/systemd/system/test.service"

@@ -26,6 +26,7 @@ install_package() {
     systemctl start docker
     shows '-P FORWARD DROP' iptables -S FORWARD
     apt-get install -y -qq /test/*.deb > /dev/null
+    say "$(uname -r), $(systemctl --version | sed -n 1p), $(nft --version), $(containerd --version)"
     containerd config dump | sed 's/SystemdCgroup = false/SystemdCgroup = true/; /^imports/d' > /test/containerd.toml
 }
 
@@ -41,6 +42,7 @@ init_with_systemd_cgroups() {
     ctr -n k8s.io images import /test/web.tar > /dev/null
     kubeadm init --config /test/init.yaml > /dev/null
     until_true 480 "every component is healthy" kubeadm status
+    ! compgen -G '/test/containerd_*.deb' > /dev/null || shows containerd://2. kubectl get nodes -o wide
 }
 
 service_answers() { curl -sSf --connect-timeout 1 --max-time 5 http://10.96.0.80; }
