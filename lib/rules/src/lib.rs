@@ -13,6 +13,8 @@ mod json;
 pub mod kinds;
 pub mod node_addresses;
 pub mod node_affinity;
+#[doc(hidden)]
+pub mod node_balancer;
 pub mod quota;
 pub mod resources;
 pub mod selector;
