@@ -7,6 +7,8 @@ pub mod run;
 
 mod sync;
 
+mod node_balancer;
+
 pub mod config;
 pub mod health;
 pub mod kernel;
@@ -19,6 +21,8 @@ pub mod table;
 mod trace;
 mod watches;
 
+mod at_node;
+
 pub mod conntrack;
 pub mod flags;
 mod metrics;
@@ -26,6 +30,7 @@ mod omitted;
 pub mod server;
 pub mod service_rules;
 
+mod host_ports;
 mod precedence;
 mod shares;
 mod slices;

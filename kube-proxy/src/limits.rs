@@ -30,3 +30,9 @@ pub(crate) const LISTING_PAUSE_FACTOR: u32 = 100;
 pub(crate) const CONNTRACK_ENTRIES_MAX: u64 = 1 << 20;
 /// A lasting failure is reported again after this time, because Events expire.
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(20 * 60);
+/// How often the host's ports are read while a LoadBalancer Service has ports of the nodes.
+pub(crate) const HOST_SCAN_INTERVAL: Duration = Duration::from_secs(5);
+/// A port stays the host's for this long after its user is gone.
+pub(crate) const HOST_PORT_GRACE: Duration = Duration::from_secs(5 * 60);
+/// The host's addresses at which LoadBalancer Services are served.
+pub(crate) const NODE_ADDRESSES_MAX: usize = 32;

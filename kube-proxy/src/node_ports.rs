@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result};
 use ipnet::IpNet;
-use keelson_hostnet::interfaces;
+use keelson_base::host;
 
 use crate::flags::Flags;
 use crate::model::{NodeInfo, primary_addresses};
@@ -46,17 +46,24 @@ impl NodePorts {
     }
 
     /// The current addresses. Loopback and IPv6 link-local addresses cannot be forwarded to pods.
-    pub async fn fetch(&self, node: &NodeInfo) -> Result<Vec<IpAddr>> {
+    pub fn fetch(&self, node: &NodeInfo) -> Result<Vec<IpAddr>> {
         match self {
             Self::Primary(bind_address) => Ok(primary_addresses(bind_address.iter().chain(&node.addresses))),
-            Self::Within(ranges) => {
-                let all = interfaces::addresses(&interfaces::connect()?).await?;
-                let usable = |ip: &IpAddr| {
-                    let link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
-                    !ip.is_loopback() && !link_local && ranges.iter().any(|range| range.contains(ip))
-                };
-                Ok(all.iter().map(|(net, _)| net.addr()).filter(usable).collect())
-            }
+            Self::Within(_) => self.fetch_all(),
         }
+    }
+
+    /// The addresses of all interfaces, unless ranges limit them.
+    pub(crate) fn fetch_all(&self) -> Result<Vec<IpAddr>> {
+        let all = host::addresses().context("cannot list the host's addresses")?;
+        let usable = |ip: &IpAddr| {
+            let link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+            let is_selected = match self {
+                Self::Primary(_) => true,
+                Self::Within(ranges) => ranges.iter().any(|range| range.contains(ip)),
+            };
+            !ip.is_loopback() && !link_local && is_selected
+        };
+        Ok(all.iter().map(|address| address.ip).filter(usable).collect())
     }
 }

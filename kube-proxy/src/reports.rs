@@ -5,8 +5,10 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::ObjectReference;
 use keelson_client::{EventType, Recorder};
+use keelson_rules::node_balancer::{Port, REFUSAL_REASON};
 use tokio::time::Instant;
 
+use crate::host_ports::Holder;
 use crate::limits::{
     ADDRESSES_MAX, NAMESPACE_ENTRIES_MAX, NAMESPACE_SLICE_BYTES_MAX, REPORT_INTERVAL, SERVICE_ENTRIES_MAX,
     SLICE_BYTES_MAX,
@@ -66,6 +68,18 @@ impl Reports {
             "Address {ip} is ignored: it is a cluster IP, or the load balancer address of another namespace"
         );
         self.on_service(name, uid, "AddressConflict", message);
+    }
+
+    /// The service controller reads the ports in this Event, and leaves the node out of the Service's status.
+    pub(crate) fn refused_ports(
+        &self,
+        name: &ServiceName,
+        uid: Option<&String>,
+        ports: &BTreeMap<Port, Holder>,
+    ) {
+        let ports = Vec::from_iter(ports.iter().map(|(port, holder)| format!("{port} ({holder})")));
+        let message = format!("Node {} does not serve {}", self.node, ports.join(", "));
+        self.on_service(name, uid, REFUSAL_REASON, message);
     }
 
     pub(crate) fn reduced(&mut self, name: &ServiceName, uid: Option<&String>, size: Size) {

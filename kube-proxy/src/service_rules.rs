@@ -70,15 +70,17 @@ const NAME_MAX: usize = 255;
 
 /// The piece of one service in one family's table, with chains for every port.
 pub fn service_rules(entry: &Entry, context: &Context, family: Family) -> Piece {
-    service_rules_with(entry, context, family, None)
+    service_rules_with(entry, context, family, None, false)
 }
 
-/// The same, but puts the endpoints of the ports that need no chain into `slots`.
+/// The same, but puts the endpoints of the ports that need no chain into `slots`. A Service that is served at the
+/// node's addresses gets chains for external traffic even without node ports.
 pub(crate) fn service_rules_with(
     entry: &Entry,
     context: &Context,
     family: Family,
     mut slots: Option<&mut Slots>,
+    is_at_node: bool,
 ) -> Piece {
     let mut piece = Piece::default();
     let Some(info) = &entry.info else { return piece };
@@ -106,6 +108,7 @@ pub(crate) fn service_rules_with(
             chosen,
             cluster_ip,
             external_ips: &external_ips,
+            is_at_node,
             family,
             context,
             piece: &mut piece,
@@ -134,6 +137,7 @@ struct PortRules<'a> {
     cluster_ip: IpAddr,
     /// The external and load balancer addresses of the family.
     external_ips: &'a [IpAddr],
+    is_at_node: bool,
     family: Family,
     context: &'a Context,
     piece: &'a mut Piece,
@@ -200,7 +204,7 @@ impl PortRules<'_> {
     }
 
     fn has_external(&self) -> bool {
-        self.port.node_port > 0 || !self.external_ips.is_empty()
+        self.port.node_port > 0 || self.is_at_node || !self.external_ips.is_empty()
     }
 
     fn used_endpoints(&self, cluster: bool, local: bool) -> Vec<Endpoint> {
@@ -387,30 +391,34 @@ impl PortRules<'_> {
         chain
     }
 
-    /// `KIND-HASH-ns/name/proto/port[__ip/port]`, upstream's form.
     fn name(&self, kind: &str, endpoint: Option<&Endpoint>) -> String {
-        let (info, protocol) = (self.info, self.port.protocol.as_str());
-        let port_name = match self.port.name.as_str() {
-            "" => info.name.to_string(),
-            name => format!("{}:{name}", info.name),
-        };
-        let at = endpoint.map(|e| match e.ip {
-            IpAddr::V4(ip) => format!("{ip}/{}", e.port),
-            // Colons have a meaning of their own in nftables.
-            IpAddr::V6(ip) => format!("{}/{}", ip.to_string().replace(':', "."), e.port),
-        });
-        let hash = hash(&format!(
-            "{port_name}{protocol}{}",
-            at.as_deref().unwrap_or_default()
-        ));
-        let mut name = format!("{kind}-{hash}-{}/{protocol}/{}", info.name, self.port.name);
-        if let Some(at) = at {
-            name.push_str("__");
-            name.push_str(&at);
-        }
-        name.truncate(NAME_MAX);
-        name
+        chain_name(kind, self.info, self.port, endpoint)
     }
+}
+
+/// `KIND-HASH-ns/name/proto/port[__ip/port]`, upstream's form.
+pub(crate) fn chain_name(kind: &str, info: &ServiceInfo, port: &Port, endpoint: Option<&Endpoint>) -> String {
+    let protocol = port.protocol.as_str();
+    let port_name = match port.name.as_str() {
+        "" => info.name.to_string(),
+        name => format!("{}:{name}", info.name),
+    };
+    let at = endpoint.map(|e| match e.ip {
+        IpAddr::V4(ip) => format!("{ip}/{}", e.port),
+        // Colons have a meaning of their own in nftables.
+        IpAddr::V6(ip) => format!("{}/{}", ip.to_string().replace(':', "."), e.port),
+    });
+    let hash = hash(&format!(
+        "{port_name}{protocol}{}",
+        at.as_deref().unwrap_or_default()
+    ));
+    let mut name = format!("{kind}-{hash}-{}/{protocol}/{}", info.name, port.name);
+    if let Some(at) = at {
+        name.push_str("__");
+        name.push_str(&at);
+    }
+    name.truncate(NAME_MAX);
+    name
 }
 
 /// The first eight characters of the base32 form of the SHA-256.

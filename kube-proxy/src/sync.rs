@@ -16,13 +16,15 @@ use keelson_hostnet::nft::{self, Sentinel};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use crate::conntrack::{self, Backlog, shared_frontends};
+use crate::at_node::Served;
+use crate::conntrack::{self, Backlog, SharedFrontends, shared_frontends};
 use crate::flags::Flags;
 use crate::health::{Checked, Health, ServiceServers};
 use crate::kernel::{self, Sysctl};
 use crate::limits::RETRY;
 use crate::metrics::Metrics;
 use crate::model::{Entry, Family, NodeInfo, ServiceName};
+use crate::node_balancer::NodeBalancer;
 use crate::node_ports::NodePorts;
 use crate::omitted::Omitted;
 use crate::own_node::{NodeChanged, next_node};
@@ -37,6 +39,9 @@ use crate::watches::{KINDS, Message};
 pub struct Proxy {
     node_ports: NodePorts,
     node_port_ips: Vec<IpAddr>,
+    balancer: NodeBalancer,
+    /// The UDP ports at the node's addresses, as of the last successful sync.
+    at_node: SharedFrontends,
     context: Context,
     /// `detectLocalMode: NodeCIDR`.
     uses_node_cidrs: bool,
@@ -84,6 +89,8 @@ impl Proxy {
         Ok(Self {
             node_ports: NodePorts::new(flags)?,
             node_port_ips: Vec::new(),
+            balancer: NodeBalancer::new(flags.kubeconfig.as_deref()),
+            at_node: SharedFrontends::new(),
             context: Context {
                 node: NodeInfo {
                     name,
@@ -134,7 +141,8 @@ impl Proxy {
                     self.take_in_all(batch)?;
                     is_due = true;
                 }
-                () = addresses.changed(), if self.node_ports.follows_interfaces() => is_due = true,
+                () = addresses.changed(), if self.follows_interfaces() => is_due = true,
+                () = sleep_until(self.balancer.scan_due) => is_due |= self.balancer.scan(&mut reports),
                 () = rules.changed() => {
                     slow_pass.rules_changed();
                     if self.has_lost_rules(&reports) {
@@ -165,6 +173,10 @@ impl Proxy {
         }
     }
 
+    fn follows_interfaces(&self) -> bool {
+        self.node_ports.follows_interfaces() || self.balancer.is_used()
+    }
+
     fn take_in_all(&mut self, batch: Vec<Message>) -> Result<(), NodeChanged> {
         batch.into_iter().try_for_each(|message| self.take_in(message))
     }
@@ -185,7 +197,8 @@ impl Proxy {
                     ..node
                 };
             }
-            Message::Service(name, uid, info) => {
+            Message::Service(name, uid, info, granted) => {
+                self.balancer.grant(&name, granted);
                 match uid.filter(|_| info.is_some()) {
                     Some(uid) => self.uids.insert(name.clone(), uid),
                     None => self.uids.remove(&name),
@@ -217,9 +230,14 @@ impl Proxy {
 
     async fn sync(&mut self, reports: &mut Reports) -> Result<()> {
         let began = Instant::now();
-        let addresses = self.node_ports.fetch(&self.context.node).await?;
+        let addresses = self.node_ports.fetch(&self.context.node)?;
         let omitted = Arc::new(Omitted::of(&self.model));
-        self.write_rules(&omitted, &addresses).await?;
+        let served = self
+            .balancer
+            .update(&self.model, &self.uids, &self.node_ports, &self.context, reports)
+            .await?;
+        self.write_rules(&omitted, &addresses, &served).await?;
+        self.note_flows_at_node(&served);
         for name in omitted.differences(&self.omitted) {
             if let Some(entry) = self.model.get(name) {
                 self.changed.entry(name.clone()).or_insert_with(|| entry.clone());
@@ -255,6 +273,31 @@ impl Proxy {
         self.omitted = omitted;
         self.node_port_ips = addresses;
         // This follows the rules, or the next packet would recreate a stale entry.
+        self.clear_stale_flows(reports).await;
+        let checked = self
+            .model
+            .iter()
+            .filter_map(|(name, entry)| Checked::new(entry).map(|checked| (name.clone(), checked)));
+        self.servers.want(checked.collect());
+        self.open_ports(reports).await;
+        self.health.updated();
+        let families = self.tables.iter().map(|(table, _)| table.family());
+        self.metrics.synced(families, began.elapsed(), Timestamp::now());
+        Ok(())
+    }
+
+    fn note_flows_at_node(&mut self, served: &Served) {
+        let new = served.frontends(&self.model);
+        self.unchecked
+            .frontends
+            .extend(conntrack::changed_among(&self.at_node, &new));
+        if self.checks_all_flows {
+            self.unchecked.frontends.extend(new.clone());
+        }
+        self.at_node = new;
+    }
+
+    async fn clear_stale_flows(&mut self, reports: &mut Reports) {
         let mut left = self.unchecked.frontends.clone();
         match kernel::clear_stale_flows_among(&mut left).await {
             Ok(()) => self.unchecked.succeeded(left),
@@ -266,16 +309,6 @@ impl Proxy {
                 self.unchecked.failed();
             }
         }
-        let checked = self
-            .model
-            .iter()
-            .filter_map(|(name, entry)| Checked::new(entry).map(|checked| (name.clone(), checked)));
-        self.servers.want(checked.collect());
-        self.open_ports(reports).await;
-        self.health.updated();
-        let families = self.tables.iter().map(|(table, _)| table.family());
-        self.metrics.synced(families, began.elapsed(), Timestamp::now());
-        Ok(())
     }
 
     async fn open_ports(&mut self, reports: &mut Reports) {
@@ -341,7 +374,12 @@ impl Proxy {
     }
 
     /// Each family has a transaction of its own, so that a kernel that refuses one still gets the other.
-    async fn write_rules(&mut self, omitted: &Arc<Omitted>, addresses: &[IpAddr]) -> Result<()> {
+    async fn write_rules(
+        &mut self,
+        omitted: &Arc<Omitted>,
+        addresses: &[IpAddr],
+        served: &Served,
+    ) -> Result<()> {
         let names: BTreeSet<ServiceName> = self.changed.keys().cloned().collect();
         let mut services = names
             .iter()
@@ -356,6 +394,7 @@ impl Proxy {
                 table.failed();
                 self.checks_all_flows = true;
             }
+            table.serve_at_node(served);
             let text = table.update_without(omitted.clone(), &self.model, &names, &self.context, addresses);
             let write = async {
                 if !text.is_empty() {

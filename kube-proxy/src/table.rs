@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+use crate::at_node::{SOCKET_RULE, SOCKETS, Served};
 use crate::census::Census;
 use crate::frame::frame;
 use crate::model::{Entry, Family, ServiceName};
@@ -24,7 +25,10 @@ pub struct Table {
     services: BTreeMap<ServiceName, (Piece, Slots)>,
     owners: HashMap<(Map, Key), ServiceName>,
     omitted: Arc<Omitted>,
-    /// Refused for now because another service owns one of its keys.
+    served: Served,
+    /// The chains for `served`.
+    at_node: Piece,
+    /// Computed again by the next update: another service owns one of its keys, or it has entered or left `served`.
     waiting: BTreeSet<ServiceName>,
     /// False until a transaction succeeded, and after one failed: then the next one starts from nothing.
     known: bool,
@@ -40,6 +44,8 @@ impl Table {
             services: BTreeMap::new(),
             owners: HashMap::new(),
             omitted: Arc::default(),
+            served: Served::default(),
+            at_node: Piece::default(),
             waiting: BTreeSet::new(),
             known: false,
         }
@@ -47,6 +53,17 @@ impl Table {
 
     pub(crate) fn family(&self) -> Family {
         self.dialect.family
+    }
+
+    /// Sets what the next update serves at the node's addresses.
+    pub(crate) fn serve_at_node(&mut self, served: &Served) {
+        let (old, new) = (&self.served.ports, &served.ports);
+        let moved = old
+            .keys()
+            .chain(new.keys())
+            .filter(|name| old.contains_key(*name) != new.contains_key(*name));
+        self.waiting.extend(moved.cloned());
+        self.served.clone_from(served);
     }
 
     /// Brings the table to the model. `changed` names the services that may differ from the last time. Returns nft's
@@ -81,7 +98,7 @@ impl Table {
         if !self.known {
             transaction.reset(self.dialect);
             slots::render_frame(self.dialect, &mut transaction);
-            self.frame = Piece::default();
+            (self.frame, self.at_node) = Default::default();
             self.services.clear();
             self.owners.clear();
             self.waiting.clear();
@@ -109,9 +126,9 @@ impl Table {
         names.append(&mut self.waiting);
         let piece = |name: ServiceName| {
             let entry = model.get(&name).map(|entry| self.omitted.apply(&name, entry));
-            let mut slots = Slots::default();
-            let wanted =
-                entry.map(|entry| service_rules_with(&entry, &self.context, family, Some(&mut slots)));
+            let (mut slots, is_at_node) = (Slots::default(), self.served.ports.contains_key(&name));
+            let wanted = entry
+                .map(|entry| service_rules_with(&entry, &self.context, family, Some(&mut slots), is_at_node));
             (name, wanted.unwrap_or_default(), slots)
         };
         let pieces: Vec<_> = names.into_iter().map(piece).collect();
@@ -129,8 +146,28 @@ impl Table {
         for (name, wanted, slots) in pieces {
             self.change(&mut transaction, name, wanted, slots);
         }
+        self.change_at_node(&mut transaction, model);
         self.known = true;
         transaction.text()
+    }
+
+    fn change_at_node(&mut self, transaction: &mut Transaction, model: &BTreeMap<ServiceName, Entry>) {
+        let has_chain = |name: &ServiceName, chain: &str| {
+            self.services
+                .get(name)
+                .is_some_and(|(piece, _)| piece.chains.contains_key(chain))
+        };
+        let wanted = self.served.piece(model, self.dialect.family, has_chain);
+        transaction.change(self.dialect, &self.at_node, &wanted);
+        let had_socket_rule = self.has_socket_rule();
+        self.at_node = wanted;
+        if self.has_socket_rule() && !had_socket_rule {
+            transaction.add_rule(self.dialect, SOCKETS, SOCKET_RULE);
+        }
+    }
+
+    fn has_socket_rule(&self) -> bool {
+        self.served.checks_sockets && self.at_node.chains.contains_key(SOCKETS)
     }
 
     /// Whether the next transaction is incremental.
@@ -173,6 +210,7 @@ impl Table {
     pub(crate) fn census(&self) -> Census {
         let mut census = Census::default();
         slots::count_frame(&mut census);
+        census.add_rules(SOCKETS, self.has_socket_rule().into());
         for piece in self.pieces() {
             for (chain, rules) in &piece.chains {
                 census.add_rules(chain, rules.len());
@@ -187,7 +225,9 @@ impl Table {
 
     /// Every piece, for tracing.
     pub fn pieces(&self) -> impl Iterator<Item = &Piece> {
-        std::iter::once(&self.frame).chain(self.services.values().map(|(piece, _)| piece))
+        let at_node = Some(&self.at_node).filter(|piece| !piece.chains.is_empty());
+        let services = self.services.values().map(|(piece, _)| piece);
+        std::iter::once(&self.frame).chain(at_node).chain(services)
     }
 
     pub(crate) fn slots(&self) -> impl Iterator<Item = &Slots> {

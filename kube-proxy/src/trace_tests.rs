@@ -414,7 +414,13 @@ fn looks_up_the_endpoints_of_each_port() {
         info: Some(info),
     };
     let mut slots = crate::slots::Slots::default();
-    crate::service_rules::service_rules_with(&entry, &Context::default(), Family::V4, Some(&mut slots));
+    crate::service_rules::service_rules_with(
+        &entry,
+        &Context::default(),
+        Family::V4,
+        Some(&mut slots),
+        false,
+    );
     assert_eq!(slots.endpoints.len(), usize::from(PORTS));
     assert_eq!(crate::conntrack::frontends(&entry, &[]).len(), usize::from(PORTS));
     assert_eq!(crate::health::Checked::new(&entry).unwrap().local_endpoints, 1);

@@ -1,8 +1,11 @@
 //! Watches Services, EndpointSlices and this Node, and converts their events for the sync loop.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use keelson_client::changes::{Change, changes, namespaced_key};
+use keelson_rules::node_balancer::{Grant, Port};
 use kube::runtime::watcher;
 use kube::{Api, Client};
 use tokio::sync::mpsc;
@@ -13,8 +16,8 @@ use crate::slices::{SliceUpdate, Slices};
 
 /// An event for the sync loop.
 pub(crate) enum Message {
-    /// With the Service's UID.
-    Service(ServiceName, Option<String>, Option<ServiceInfo>),
+    /// With the Service's UID, and the ports that it may have at the node's addresses.
+    Service(ServiceName, Option<String>, Option<ServiceInfo>, BTreeSet<Port>),
     Slice(SliceUpdate, Option<Trigger>),
     /// `None` once it is deleted.
     Node(Option<NodeInfo>),
@@ -45,8 +48,9 @@ pub(crate) fn watch(client: &Client, node: &str, sender: &mpsc::Sender<Vec<Messa
             parse(&namespaced_key(&service)),
             service.metadata.uid.clone(),
             ServiceInfo::new(&service),
+            Grant::of(&service).unwrap_or_default().ports,
         )),
-        Change::Gone(key) => Some(Message::Service(parse(&key), None, None)),
+        Change::Gone(key) => Some(Message::Service(parse(&key), None, None, BTreeSet::new())),
         Change::Synced => Some(Message::Synced),
     });
     let (own, mut held) = (node.to_owned(), Slices::default());
