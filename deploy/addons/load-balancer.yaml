@@ -18,6 +18,8 @@ kind: ClusterRole
 metadata: {name: "keelson:load-balancer-controller"}
 rules:
   - {apiGroups: [""], resources: [services/status, nodes, nodes/status], verbs: [patch]}
+  # In events, nodes name the ports that they cannot serve.
+  - {apiGroups: [""], resources: [events], verbs: [list, watch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -1,5 +1,6 @@
 //! Command-line flags.
 
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -39,6 +40,10 @@ pub struct Flags {
     /// How often to repair routes that changed outside the cluster.
     #[arg(long, default_value = "10s", value_parser = parse_std_duration)]
     pub route_reconciliation_period: Duration,
+    /// Ports on which LoadBalancer Services without an address pool are served at the nodes' addresses: 'none', 'all',
+    /// or ports and ranges, as in 80,8000-8999. Ports that a host uses are never taken.
+    #[arg(long, default_value = "none", value_parser = port_ranges)]
+    pub(crate) node_address_ports: PortRanges,
     /// Port for health and metrics over HTTPS. 0 disables it.
     #[arg(long, default_value_t = 10258)]
     pub secure_port: u16,
@@ -77,6 +82,28 @@ fn selection(text: &str) -> anyhow::Result<Selection> {
         None if text == "*" => Selection::All,
         None => Selection::With(named(text)?),
     })
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PortRanges(pub Vec<RangeInclusive<u16>>);
+
+fn port_ranges(text: &str) -> anyhow::Result<PortRanges> {
+    let range = |text: &str| {
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
+        let (first, last) = (
+            first.trim().parse::<u16>().ok()?,
+            last.trim().parse::<u16>().ok()?,
+        );
+        (1..=last).contains(&first).then_some(first..=last)
+    };
+    let ranges = match text {
+        "none" => Some(Vec::new()),
+        "all" => Some(Vec::from_iter(range("1-65535"))),
+        list => list.split(',').map(range).collect(),
+    };
+    ranges
+        .map(PortRanges)
+        .ok_or_else(|| anyhow::anyhow!("expected none, all, or ports and ranges, as in 80,8000-8999"))
 }
 
 impl Flags {
@@ -136,6 +163,17 @@ const OWN: &[Flag] = &[
 mod tests {
     use super::Controller::*;
     use super::*;
+
+    #[test]
+    fn reads_port_ranges() {
+        let read = |text: &str| port_ranges(text).ok().map(|ranges| format!("{:?}", ranges.0));
+        assert_eq!(read("none").unwrap(), "[]");
+        assert_eq!(read("all").unwrap(), "[1..=65535]");
+        assert_eq!(read("80, 8000-8999").unwrap(), "[80..=80, 8000..=8999]");
+        for refused in ["", "0", "90-80", "80,all", "65536"] {
+            assert_eq!(read(refused), None, "{refused}");
+        }
+    }
 
     #[test]
     fn selects_controllers() {

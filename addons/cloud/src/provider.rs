@@ -24,6 +24,10 @@ pub trait Provider: Send + Sync + 'static {
         &self,
         service: &Service,
     ) -> impl Future<Output = Result<Vec<IpAddr>, Self::Error>> + Send;
+    /// Whether the provider is set up to give an address to a Service that asks for no particular one.
+    fn has_default_addresses(&self) -> bool;
+    /// Whether the Service asks for something that the nodes' addresses cannot give it.
+    fn needs_own_address(service: &Service) -> bool;
     /// Whether the Service must give up its addresses, even if it can get no others.
     fn is_revoked(&self, service: &Service) -> bool;
     /// Services get no finalizer, so this is not called for one that is deleted while there is no leader.

@@ -11,9 +11,7 @@ use keelson_rules::node_addresses::host_ips;
 use kube::ResourceExt;
 
 use super::claim::Role;
-use crate::objects::node_condition;
-
-const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+use crate::objects::{EXCLUDE_LABEL, is_healthy};
 
 /// `None` if this node would drop the traffic.
 ///
@@ -44,10 +42,7 @@ pub fn role(
     }
     let hosts = if ready.is_empty() { serving } else { ready };
     let can_serve = |node: &Node| !local || hosts.contains(&node.metadata.name);
-    let fitness = |node: &Node| {
-        let healthy = node_condition(node, "Ready") && !node_condition(node, "NetworkUnavailable");
-        (healthy, !node.labels().contains_key(EXCLUDE_LABEL))
-    };
+    let fitness = |node: &Node| (is_healthy(node), !node.labels().contains_key(EXCLUDE_LABEL));
     let own_fitness = fitness(own);
     let better_exists = nodes
         .iter()

@@ -20,14 +20,12 @@ use keelson_client::{EventType, Informers, Key, Object, Recorder};
 use keelson_hostnet::interfaces;
 use keelson_hostnet::link::Link;
 use keelson_hostnet::monitor::Monitor;
-use kube::ResourceExt;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
-use crate::objects::{is_assigned, load_balancer_ips, watch_nodes};
+use crate::objects::{SERVICE_LABEL, is_assigned, load_balancer_ips, watch_nodes, watch_slices};
 use segment::{Candidacies, Segment};
 
-const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 /// Changes that arrive within this time after an update share the next one.
 const UPDATE_INTERVAL_MIN: Duration = Duration::from_millis(50);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -59,15 +57,7 @@ pub async fn run(
     }
     let interfaces = Monitor::routes()?;
     watch_nodes(informers);
-    let slices = informers.get_trimmed(|slice: &mut EndpointSlice| {
-        for endpoint in slice.endpoints.iter_mut().flatten() {
-            (endpoint.addresses, endpoint.target_ref) = (Vec::new(), None);
-        }
-    });
-    slices.add_index(SERVICE_LABEL, |slice| {
-        let service = slice.namespace().zip(slice.labels().get(SERVICE_LABEL));
-        Vec::from_iter(service.map(|(namespace, name)| Key::new(&namespace, name).to_string()))
-    });
+    watch_slices(informers);
     let changed = Arc::new(Notify::new());
     notify_on::<Service>(informers, changed.clone());
     notify_on::<Node>(informers, changed.clone());

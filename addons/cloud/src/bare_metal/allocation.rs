@@ -23,7 +23,7 @@ const ADDRESS_ANNOTATIONS: [&str; 3] = [
     "metallb.universe.tf/loadBalancerIPs",
 ];
 const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
-const DEFAULT_POOL: &str = "default";
+pub(super) const DEFAULT_POOL: &str = "default";
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -98,6 +98,16 @@ pub(super) fn has_unenforced_source_ranges(service: &Service) -> bool {
         .as_ref()
         .and_then(|spec| spec.load_balancer_source_ranges.as_ref());
     service.annotations().contains_key(SOURCE_RANGES_ANNOTATION) && field.is_none()
+}
+
+/// Whether the Service names a pool or an address.
+pub(super) fn has_request(service: &Service) -> bool {
+    let address = service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.load_balancer_ip.as_ref());
+    let mut keys = POOL_ANNOTATIONS.iter().chain(&ADDRESS_ANNOTATIONS);
+    address.is_some_and(|text| !text.is_empty()) || keys.any(|key| service.annotations().contains_key(*key))
 }
 
 /// One address per IP family: the requested one, or else the current one, or else the first free one.
@@ -253,6 +263,15 @@ mod tests {
         assert_eq!(outcome(service("a", "10.0.0.1", json!({}))), Ok(vec![free]));
         let request = json!({"loadBalancerIP": "10.0.0.1"});
         assert_eq!(outcome(service("a", "", request)), Err(Error::InUse(held)));
+    }
+
+    #[test]
+    fn never_keeps_the_address_of_a_node_as_its_own() {
+        let mut subject = service("a", "", json!({}));
+        let ingress = json!([{"ip": "10.0.0.2", "ipMode": "Proxy"}]);
+        subject.status = from_value(json!({"loadBalancer": {"ingress": ingress}})).unwrap();
+        check(&subject, "10.0.0.0/24", "[10.0.0.4]");
+        check(&subject, "mistyped", "is not a unicast address");
     }
 
     #[test]

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_route::route::RouteMessage;
 
-use crate::objects::{load_balancer_ips, node_addresses, node_ips};
+use crate::objects::{EXTERNAL_IP_ANNOTATION, load_balancer_ips, node_addresses, node_ips};
 use crate::provider::{Instance, Provider, Route};
 use pools::Pools;
 
@@ -28,7 +28,7 @@ const ROUTE_PROTOCOL: u8 = 76;
 /// Node address types, and the annotations that set them. The kubelet writes the first from `--node-ip`.
 const ADDRESS_ANNOTATIONS: [(&str, &str); 2] = [
     ("InternalIP", "alpha.kubernetes.io/provided-node-ip"),
-    ("ExternalIP", "keelson.io/external-ip"),
+    ("ExternalIP", EXTERNAL_IP_ANNOTATION),
 ];
 
 #[derive(Debug, thiserror::Error)]
@@ -125,6 +125,19 @@ impl Provider for BareMetal {
         let addresses = allocation::allocate(service, &pools, &taken)?;
         reserved.insert(Key::of(service), addresses.clone());
         Ok(addresses)
+    }
+
+    fn has_default_addresses(&self) -> bool {
+        let mut data = self
+            .settings
+            .list()
+            .into_iter()
+            .filter_map(|map| map.data.clone());
+        data.any(|pools| pools.contains_key(allocation::DEFAULT_POOL))
+    }
+
+    fn needs_own_address(service: &Service) -> bool {
+        allocation::has_request(service) || allocation::has_unenforced_source_ranges(service)
     }
 
     fn is_revoked(&self, service: &Service) -> bool {

@@ -42,7 +42,7 @@ pub async fn run<P: Provider>(context: Arc<Context<P>>, flags: &Flags) {
         ));
     }
     if flags.runs(Controller::Service) {
-        tasks.spawn(service::run(context));
+        tasks.spawn(service::run(context, flags.node_address_ports.0.clone()));
     }
     tasks.join_all().await;
 }

@@ -1,0 +1,153 @@
+//! Plans how a Service without a pool is served on its own ports at the nodes' addresses.
+//!
+//! `ports` settles the claims of the whole cluster, and `addresses` fills the status. kube-proxy serves the result, and
+//! has the last word on each node, because only it knows the ports of its host.
+
+mod addresses;
+mod ports;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Event, Node, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use keelson_client::informer::informer_trimmed;
+use keelson_client::{Informer, Informers, Key};
+use keelson_rules::node_balancer::{Grant, Port, REFUSAL_REASON};
+use kube::runtime::watcher;
+use kube::{Api, ResourceExt};
+use parking_lot::Mutex;
+
+use crate::objects::{SERVICE_LABEL, watch_slices};
+use ports::{Offer, Refusal, ports_of};
+
+/// The namespace and name of the ingress's Service. Its proxy listens on the nodes itself.
+const INGRESS: &str = "keelson-ingress";
+/// A Service whose addresses another implementation has removed is left alone for this long.
+const CONTESTED_PAUSE: Duration = Duration::from_secs(60);
+/// Nodes protect their ports by themselves, so their reports are not awaited for longer than this.
+const EVENTS_WAIT: Duration = Duration::from_secs(5);
+/// Changes within this time share one update of the Services.
+const UPDATE_INTERVAL_MIN: Duration = Duration::from_millis(500);
+/// No node writes a longer report.
+const REPORT_BYTES_MAX: usize = 8192;
+
+pub(crate) struct AtNodes {
+    allowed: Vec<RangeInclusive<u16>>,
+    services: Informer<Service>,
+    nodes: Informer<Node>,
+    slices: Informer<EndpointSlice>,
+    refusals: Informer<Event>,
+    contested: Mutex<BTreeMap<Key, Instant>>,
+}
+
+pub(crate) fn is_ingress(service: &Service) -> bool {
+    [&service.metadata.namespace, &service.metadata.name].map(Option::as_deref) == [Some(INGRESS); 2]
+}
+
+fn trim_event(event: &mut Event) {
+    *event = Event {
+        metadata: std::mem::take(&mut event.metadata),
+        involved_object: std::mem::take(&mut event.involved_object),
+        source: event.source.take(),
+        last_timestamp: event.last_timestamp.take(),
+        message: event.message.take().filter(|text| text.len() <= REPORT_BYTES_MAX),
+        ..Event::default()
+    };
+    (event.metadata.annotations, event.metadata.labels) = (None, None);
+}
+
+impl AtNodes {
+    /// Starts the watches, and waits for them.
+    pub(crate) async fn start(informers: &Informers, allowed: Vec<RangeInclusive<u16>>) -> Self {
+        let config = watcher::Config::default().fields(&format!("reason={REFUSAL_REASON}"));
+        let refusals = informer_trimmed(Api::all(informers.client().clone()), config, trim_event);
+        let slices = watch_slices(informers);
+        slices.synced().await;
+        _ = tokio::time::timeout(EVENTS_WAIT, refusals.synced()).await;
+        Self {
+            allowed,
+            services: informers.get(),
+            nodes: informers.get(),
+            slices,
+            refusals,
+            contested: Mutex::default(),
+        }
+    }
+
+    /// Calls `changed` whenever something other than a Service may have changed a plan. Never returns.
+    pub(crate) async fn follow(&self, changed: impl Fn()) {
+        let (mut nodes, mut slices) = (self.nodes.subscribe(), self.slices.subscribe());
+        let mut refusals = self.refusals.subscribe();
+        let (mut is_due, mut earliest) = (false, tokio::time::Instant::now());
+        loop {
+            tokio::select! {
+                _ = nodes.recv() => is_due = true,
+                _ = refusals.recv() => is_due = true,
+                change = slices.recv() => is_due |= self.is_relevant(change.object()),
+                () = tokio::time::sleep_until(earliest), if is_due => {
+                    changed();
+                    (is_due, earliest) = (false, tokio::time::Instant::now() + UPDATE_INTERVAL_MIN);
+                }
+            }
+        }
+    }
+
+    fn is_relevant(&self, slice: &EndpointSlice) -> bool {
+        let owner = slice.namespace().zip(slice.labels().get(SERVICE_LABEL));
+        let service = owner.and_then(|(namespace, name)| self.services.get(&namespace, name));
+        service.is_some_and(|one| {
+            one.spec
+                .iter()
+                .any(|spec| spec.type_.as_deref() == Some("LoadBalancer"))
+        })
+    }
+
+    /// Notes that another implementation has changed the Service's addresses.
+    pub(crate) fn back_off(&self, service: &Key) {
+        self.contested.lock().insert(service.clone(), Instant::now());
+    }
+
+    /// `rivals` are all Services that ask for ports of the nodes.
+    pub(crate) fn plan(&self, service: &Service, rivals: &[Arc<Service>]) -> Result<Grant, Refusal> {
+        let key = Key::of(service);
+        self.contested
+            .lock()
+            .retain(|_, since| since.elapsed() < CONTESTED_PAUSE);
+        if self.contested.lock().contains_key(&key) {
+            return Err(Refusal::Contested);
+        }
+        let offer = Offer {
+            allowed: &self.allowed,
+            of_ingress: self.ingress_ports(),
+        };
+        let ports = offer.plan(service, rivals)?;
+        let events = self
+            .refusals
+            .list_namespace(&service.namespace().unwrap_or_default());
+        let refusing = addresses::refusing_nodes(service, &ports, &events, Timestamp::now());
+        let addresses = addresses::plan(service, &self.nodes.list(), &self.slices_of(&key), &refusing);
+        Ok(Grant { ports, addresses })
+    }
+
+    fn slices_of(&self, service: &Key) -> Vec<Arc<EndpointSlice>> {
+        self.slices.by_index(SERVICE_LABEL, &service.to_string())
+    }
+
+    /// The ports of the ingress's Service that a proxy has opened. They are then kept free on new nodes too.
+    fn ingress_ports(&self) -> BTreeSet<Port> {
+        let Some(service) = self.services.get(INGRESS, INGRESS) else {
+            return BTreeSet::new();
+        };
+        let slices = self.slices_of(&Key::new(INGRESS, INGRESS));
+        let listed = slices.iter().flat_map(|slice| slice.ports.iter().flatten());
+        let open = BTreeSet::from_iter(listed.filter_map(|port| port.port));
+        ports_of(&service)
+            .flatten()
+            .filter(|port| open.contains(&i32::from(port.number)))
+            .collect()
+    }
+}
