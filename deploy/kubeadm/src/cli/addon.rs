@@ -118,7 +118,9 @@ fn next_step(settings: &Settings, addon: &Optional) -> String {
             " at https://{}: run 'kubeadm dashboard' for a sign-in",
             units::optional::dashboard_address(settings)
         ),
-        optional::LOAD_BALANCER => ": it needs an address pool (docs/tasks/load-balancer.md)".to_owned(),
+        optional::LOAD_BALANCER => {
+            ": it uses an address pool or the nodes' addresses (docs/tasks/load-balancer.md)".to_owned()
+        }
         optional::LOGS => ": it needs a destination (docs/tasks/logging.md)".to_owned(),
         _ => String::new(),
     }

@@ -98,12 +98,7 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
     if base.is_none() {
         init::default_ranges(&mut settings);
     }
-    if args.hardened {
-        crate::model::hardening::enable(&mut settings)?;
-    }
-    if args.encrypt_network {
-        settings.cluster.keelson.network.encrypt();
-    }
+    apply_switches(&args, &mut settings)?;
     if is_new {
         settings.unfinished = Some("init".to_owned());
     }
@@ -114,6 +109,9 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
             format!("Using Kubernetes version: {}", keelson_base::version::KUBERNETES),
         );
     }
+    if base.is_none() {
+        phase::addons::default_node_address_ports(&mut settings);
+    }
     settings.cluster.keelson.network.check()?;
     super::node::print_changes(base.as_ref(), &settings);
     let options = options(&args, &file, &settings)?;
@@ -123,6 +121,17 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
         Some(kept) => kept::resume(&mut run, &selected, &kept).await,
         None => init::run(&mut run, &selected, whole).await,
     }
+}
+
+/// Applies the flags that stand for other settings.
+fn apply_switches(args: &InitArgs, settings: &mut Settings) -> anyhow::Result<()> {
+    if args.hardened {
+        crate::model::hardening::enable(settings)?;
+    }
+    if args.encrypt_network {
+        settings.cluster.keelson.network.encrypt();
+    }
+    Ok(())
 }
 
 fn options(args: &InitArgs, file: &Configuration, settings: &Settings) -> anyhow::Result<Options> {

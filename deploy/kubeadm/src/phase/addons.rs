@@ -6,13 +6,33 @@ use super::Run;
 use crate::io::files;
 use crate::io::output::{say, warn};
 use crate::model::addons::optional::{self, Optional};
-use crate::model::configuration::flag_value;
+use crate::model::configuration::{Arg, flag_value};
+use crate::model::hardening;
 use crate::model::settings::Settings;
 use crate::operations::addons::{manifest, selection, switch};
 use crate::render::units::KUBELET_FLAG_FILES;
 
 /// kubectl warns about a registered API that is not served yet, so `init` waits briefly for them.
 const API_WAIT: Duration = Duration::from_secs(10);
+
+const NODE_ADDRESS_PORTS: &str = "node-address-ports";
+
+/// Has a new cluster serve LoadBalancer Services at its nodes' addresses, unless it is hardened or lacks kube-proxy.
+///
+/// The choice is stored, because the flag's own default must leave existing clusters as they are.
+pub(crate) fn default_node_address_ports(settings: &mut Settings) {
+    if hardening::is_enabled(settings) || settings.cluster.config.proxy.disabled {
+        return;
+    }
+    let addons = &mut settings.cluster.keelson.addons;
+    let args = &mut addons
+        .entry(optional::LOAD_BALANCER.name.to_owned())
+        .or_default()
+        .extra_args;
+    if flag_value(args, NODE_ADDRESS_PORTS).is_none() {
+        args.push(Arg::new(NODE_ADDRESS_PORTS, "all"));
+    }
+}
 
 /// Applies `--addons`. Without that flag, a cluster that has recorded its choice keeps it.
 pub async fn enable(run: &mut Run, _: &str) -> anyhow::Result<()> {
@@ -111,6 +131,28 @@ mod tests {
         let names = Vec::from_iter(configured(&settings).iter().map(|addon| addon.name));
         assert_eq!(names, ["metrics", "local-storage", "load-balancer", "logs"]);
         assert!(parse("{log: {enabled: true}}").is_err());
+    }
+
+    #[test]
+    fn new_clusters_serve_at_node_addresses_unless_hardened_or_told_otherwise() {
+        let result = |change: fn(&mut Settings)| {
+            let mut settings = crate::testing::sample();
+            change(&mut settings);
+            default_node_address_ports(&mut settings);
+            let own = settings.cluster.keelson.addons.get("load-balancer")?;
+            flag_value(&own.extra_args, NODE_ADDRESS_PORTS).map(str::to_owned)
+        };
+        assert_eq!(result(|_| {}).as_deref(), Some("all"));
+        assert_eq!(result(|settings| hardening::enable(settings).unwrap()), None);
+        assert_eq!(
+            result(|settings| settings.cluster.config.proxy.disabled = true),
+            None
+        );
+        let chosen = result(|settings| {
+            let own = settings.cluster.keelson.addons.entry("load-balancer".to_owned());
+            own.or_default().extra_args = vec![Arg::new(NODE_ADDRESS_PORTS, "none")];
+        });
+        assert_eq!(chosen.as_deref(), Some("none"));
     }
 
     #[test]

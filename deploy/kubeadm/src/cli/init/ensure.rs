@@ -35,12 +35,7 @@ pub(in crate::cli) async fn run(mut args: InitArgs) -> anyhow::Result<()> {
 
 async fn compare(args: &InitArgs, file: &mut Configuration, own: &Settings) -> anyhow::Result<Differences> {
     let mut wanted = control_settings(&args.node, &args.cluster, file, Some(own.clone()))?;
-    if args.hardened {
-        crate::model::hardening::enable(&mut wanted)?;
-    }
-    if args.encrypt_network {
-        wanted.cluster.keelson.network.encrypt();
-    }
+    super::apply_switches(args, &mut wanted)?;
     let selected = phase::select(PHASES, &[], &file.init.skip_phases)?;
     disable_skipped_addons(&mut wanted.cluster, &selected);
     let mut found = Differences::between(own, &wanted);
