@@ -12,7 +12,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use keelson_auth::authn::client_ca::not_after_s;
-use keelson_base::listener::{Connection, ConnectionLimiter, http_builder};
+use keelson_base::listener::{Connection, ConnectionLimiter, Escaping, http_builder};
 use keelson_base::{Shutdown, files, socket};
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
@@ -192,8 +192,8 @@ async fn serve_connection(listening: &Listening, stream: TcpStream, connection: 
     let stream = Coalesced::new(stream, None);
     let (executor, idle_streams) = streams::new();
     let builder = builder(executor, listening.http2_streams_max);
-    let serving =
-        std::pin::pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream.clone()), service));
+    let io = TokioIo::new(Escaping::new(stream.clone()));
+    let serving = std::pin::pin!(builder.serve_connection_with_upgrades(io, service));
     let serving = connection.drive(serving, |serving| serving.graceful_shutdown());
     if let Some(Err(error)) = idle_streams.run_with(coalesce_writes(serving, stream)).await {
         tracing::debug!(%error, peer = %address, "connection ended");

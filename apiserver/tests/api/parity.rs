@@ -4,6 +4,7 @@ use futures::StreamExt;
 use http::Method;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::cluster::{Server, Store, next_frame};
 use crate::wait::until;
@@ -371,6 +372,18 @@ async fn updates_and_deletes_check_identity_and_options() {
         );
     }
     assert_eq!(client.get(&path).await.0, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn query_may_have_unescaped_comparisons() {
+    let store = Store::start().await;
+    let server = Server::start(&store).await;
+    let mut stream = server.raw().await;
+    let head = format!("GET {MAPS}?labelSelector=a>1,b<2 HTTP/1.1\r\nhost: x\r\n\r\n");
+    stream.write_all(head.as_bytes()).await.unwrap();
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -12,6 +12,7 @@
 
 mod activity;
 mod connection;
+mod escape;
 mod heads;
 mod held;
 mod http;
@@ -25,6 +26,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 pub use activity::{Activity, OpenRequest};
 pub use connection::Connection;
+pub use escape::Escaping;
 pub use heads::{HEADER_LIST_BYTES_MAX, HEADERS_MAX, http_builder};
 pub use held::Held;
 pub use limiter::ConnectionLimiter;

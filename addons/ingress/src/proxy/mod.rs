@@ -12,7 +12,6 @@ mod client_certificate;
 mod connection;
 mod datagrams;
 mod error;
-mod escape;
 mod frontend;
 mod gzip;
 mod headers;

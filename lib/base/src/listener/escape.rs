@@ -1,5 +1,5 @@
-//! Percent-encodes the characters of an HTTP/1 request target that nginx accepts and hyper refuses, such as the quotes in
-//! `?filter={"a":1}`.
+//! Percent-encodes the characters of an HTTP/1 request target that Go and nginx accept and hyper refuses, such as
+//! those in `?labelSelector=a>1` and `?filter={"a":1}`.
 //!
 //! To find request lines it follows `Content-Length`. At any other framing it stops for the rest of the connection, so it
 //! never changes a body.
@@ -9,7 +9,6 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
-use percent_encoding::percent_encode_byte;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Enough to recognize a header that affects framing.
@@ -24,6 +23,7 @@ pub struct Escaping<I> {
 }
 
 impl<I> Escaping<I> {
+    /// Wraps a stream from which nothing has been read.
     pub fn new(io: I) -> Self {
         Self {
             io,
@@ -71,7 +71,7 @@ impl Scanner {
                 (State::Path | State::Query, b'\n') => self.state = State::Stopped,
                 (State::Path, b'<' | b'>' | b'`') | (State::Query, b'<' | b'>' | b'"') => {
                     output.extend(&input[copied..at]);
-                    output.extend(percent_encode_byte(byte).as_bytes());
+                    output.extend(format!("%{byte:02X}").as_bytes());
                     copied = at + 1;
                 }
                 (State::Version | State::Header, _) => length = self.read_line(rest),
