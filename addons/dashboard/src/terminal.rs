@@ -51,18 +51,14 @@ pub fn check<B>(request: &Request<B>, target: &str) -> Result<(), Status> {
     }
 }
 
-/// Copies bytes both ways until one side closes. The browser's side keeps its slot in the listener's limits.
+/// Copies bytes both ways until both sides have closed. The browser's side keeps its slot in the listener's limits.
 pub async fn relay(browser: OnUpgrade, api_server: OnUpgrade) {
     let Ok((browser, api_server)) = tokio::try_join!(browser, api_server) else {
         return;
     };
-    let (mut from_browser, mut to_browser) = tokio::io::split(TokioIo::new(browser));
-    let (mut from_server, mut to_server) = tokio::io::split(TokioIo::new(api_server));
-    let ended = tokio::select! {
-        ended = tokio::io::copy(&mut from_browser, &mut to_server) => ended,
-        ended = tokio::io::copy(&mut from_server, &mut to_browser) => ended,
-    };
-    if let Err(error) = ended {
+    // The end of one direction is passed on, and the other goes on, so that the closing handshake completes.
+    let (mut browser, mut api_server) = (TokioIo::new(browser), TokioIo::new(api_server));
+    if let Err(error) = tokio::io::copy_bidirectional(&mut browser, &mut api_server).await {
         tracing::debug!(%error, "terminal connection failed");
     }
 }
