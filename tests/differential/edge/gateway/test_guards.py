@@ -16,19 +16,24 @@ def service_of(gateway: Json, port: int = 80) -> Json:
     return to(f"{gateway['metadata']['name']}-keelson", port)
 
 
-@pytest.mark.parametrize(("kind", "port"), [("HTTPRoute", 80), ("GRPCRoute", 80), ("TCPRoute", 7), ("UDPRoute", 7)])
-def test_gateway_is_not_its_own_backend(cluster: Cluster, shared: Json, kind: str, port: int) -> None:
+@pytest.mark.parametrize(("kind", "port"), [("TCPRoute", 7), ("UDPRoute", 7)])
+def test_stream_cannot_lead_to_a_gateway(cluster: Cluster, shared: Json, kind: str, port: int) -> None:
     looping = cluster.create(route("loop", shared, rule(service_of(shared, port)), kind=kind))
     cluster.expect_parent(looping, ResolvedRefs="False/RefNotPermitted")
 
 
-def test_two_gateways_form_no_cycle(cluster: Cluster, shared: Json, client: Client) -> None:
+def test_http_loop_ends(cluster: Cluster, shared: Json, client: Client) -> None:
+    cluster.attach(route("loop", shared, rule(service_of(shared))))
+    client.expect({"/": 508})
+
+
+def test_route_but_no_mirror_leads_to_another_gateway(cluster: Cluster, shared: Json, client: Client) -> None:
     other = cluster.gateway(listener("http"))
     there = route("there", shared, rule(service_of(other)))
     back = route("back", other, rule("a", filters=[mirror(service_of(shared))]))
-    for item in (there, back):
-        cluster.expect_parent(cluster.create(item), ResolvedRefs="False/RefNotPermitted")
-    client.expect({"/": 500})
+    cluster.expect_parent(cluster.create(there), ResolvedRefs=True)
+    cluster.expect_parent(cluster.create(back), ResolvedRefs="False/RefNotPermitted")
+    client.expect({"/": "a"})
     cluster.client(other).expect({"/": "a"})
 
 
