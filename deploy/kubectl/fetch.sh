@@ -1,54 +1,40 @@
 #!/usr/bin/env bash
 # Downloads the kubectl that comes with Keelson, verifies its checksum and prints its path. Later runs use that copy.
-# If that version is unavailable, it warns and takes the older fallback. A wrong checksum is always an error.
+# It takes the first of the pins that is available, and warns if that is too old. A wrong checksum is always an error.
 #   fetch.sh amd64|arm64
-# Needs curl and dpkg-deb; the fallback for amd64 needs unzip and zstd instead of dpkg-deb.
-# KEELSON_CONDA_CHANNEL and KEELSON_DEBIAN_MIRROR may give the URLs of mirrors.
+# Needs curl. Debian's build also needs dpkg-deb, and conda-forge's needs unzip and zstd.
+# KEELSON_DOWNLOADS, KEELSON_DEBIAN_MIRROR and KEELSON_CONDA_CHANNEL may give the URLs of mirrors.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
+. "$here/../lib/download.sh"
 fail() { echo "error: $*" >&2; exit 1; }
 
 arch=${1:?usage: fetch.sh amd64|arm64}
 cache=$(realpath -m "${CARGO_TARGET_DIR:-$here/../../target}/kubectl")
-work=''
-trap 'rm -rf "$work"' EXIT
+pins=$(grep -E "^$arch(-fallback)? " "$here/pins") || fail "no kubectl is pinned for $arch"
+while read -r name _ sum _; do
+    [[ $name = *-fallback || ! -x $cache/$sum/kubectl ]] || { echo "$cache/$sum/kubectl"; exit; }
+done <<< "$pins"
 
-# fetch PIN: sets `version` and `program`. If the pin is unavailable, it sets `problem` instead of `program`.
-fetch() {
-    local sum path url
-    program=''
-    read -r _ version sum path <<< "$(grep "^$1 " "$here/pins")"
-    [ -n "$path" ] || fail "no kubectl is pinned for $1"
+mkdir -p "$cache"
+work=$(mktemp -d "$cache/download.XXXXXX")
+trap 'rm -rf "$work"' EXIT
+while read -r -u 3 name version sum source; do
     if [ ! -x "$cache/$sum/kubectl" ]; then
-        case $path in
-            *.conda) url=${KEELSON_CONDA_CHANNEL:-https://conda.anaconda.org/conda-forge} ;;
-            *)
-                url=${KEELSON_DEBIAN_MIRROR:-http://deb.debian.org/debian}
-                command -v dpkg-deb > /dev/null || { problem="dpkg-deb is missing"; return 0; }
-                ;;
-        esac
-        url=${url%/}/$path
-        mkdir -p "$cache/$sum"
-        [ -n "$work" ] || work=$(mktemp -d "$cache/download.XXXXXX")
-        curl -fsSL --retry 3 --connect-timeout 20 --max-filesize 200M -o "$work/archive" "$url" ||
-            { problem="cannot download $url"; return 0; }
-        sha256sum --check --status <<< "$sum  $work/archive" || fail "$url does not have the pinned checksum"
-        case $path in
-            *.conda) unzip -p "$work/archive" 'pkg-*.tar.zst' | tar --zstd -xO bin/kubectl ;;
-            *) dpkg-deb --fsys-tarfile "$work/archive" | tar -xO ./usr/bin/kubectl ;;
+        [[ $source != debian:* ]] || command -v dpkg-deb > /dev/null || continue
+        download_pinned "$sum" "$source" "$work/archive" || continue
+        case $source in
+            debian:*) dpkg-deb --fsys-tarfile "$work/archive" | tar -xO ./usr/bin/kubectl ;;
+            conda:*) unpack_conda "$work/archive" -O bin/kubectl ;;
+            *) cat "$work/archive" ;;
         esac > "$work/kubectl"
         chmod 755 "$work/kubectl"
         sync "$work/kubectl"
+        mkdir -p "$cache/$sum"
         mv "$work/kubectl" "$cache/$sum/kubectl"
     fi
-    program=$cache/$sum/kubectl
-}
-
-fetch "$arch"
-if [ -z "$program" ]; then
-    reason=$problem
-    fetch "$arch-fallback"
-    [ -n "$program" ] || fail "$reason; $problem"
-    echo "warning: $reason; using kubectl $version, which is too old for the supported version skew" >&2
-fi
-printf '%s\n' "$program"
+    [[ $name != *-fallback ]] || echo "warning: using kubectl $version, which is too old for the supported version skew" >&2
+    echo "$cache/$sum/kubectl"
+    exit
+done 3<<< "$pins"
+fail "no kubectl could be downloaded"

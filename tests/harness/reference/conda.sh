@@ -3,8 +3,10 @@
 #   conda.sh DIR [PINS]      PINS replaces conda.sha256
 # KEELSON_CONDA_CHANNEL may give the URL of a mirror of the channel.
 set -euo pipefail
+here=$(dirname "$(realpath "$0")")
+. "$here/../../../deploy/lib/download.sh"
 out=${1:?usage: conda.sh DIR}
-pins=$(realpath "${2:-$(dirname "$(realpath "$0")")/conda.sha256}")
+pins=$(realpath "${2:-$here/conda.sha256}")
 mkdir -p "$out"
 exec 9> "$out/lock"
 flock 9
@@ -12,19 +14,15 @@ flock 9
 if ! cmp -s "$pins" "$out/installed"; then
     work=$(mktemp -d)
     trap 'rm -rf "$work"' EXIT
-    python3 -m venv "$work/venv"
-    python=$work/venv/bin/python
-    "$python" -m pip install --quiet --disable-pip-version-check py-rattler==0.30.0 >&2
-    channel=$("$python" -c 'import rattler, sys; print(rattler.Channel(sys.argv[1]).base_url)' "${KEELSON_CONDA_CHANNEL:-conda-forge}")
+    KEELSON_CONDA_CHANNEL=$(conda_channel)
     while read -r sum package; do
-        curl -fsSL --retry 3 -o "$work/$package" "${channel%/}/linux-64/$package"
-        sha256sum --check --quiet <<< "$sum  $work/$package" >&2
+        download_pinned "$sum" "conda:linux-64/$package" "$work/$package"
+        mkdir "$work/$sum"
         case $package in
-            *.tar.bz2) "$python" -m tarfile --extract "$work/$package" "$work/$sum" ;;
-            *) "$python" -c 'import rattler.package_streaming as p, sys; p.extract(*sys.argv[1:])' "$work/$package" "$work/$sum" ;;
+            *.tar.bz2) python3 -m tarfile --extract "$work/$package" "$work/$sum" ;;
+            *) unpack_conda "$work/$package" --no-same-owner -C "$work/$sum" ;;
         esac
-        cp -a "$work/$sum/bin" "$out/"
-        [ ! -d "$work/$sum/lib" ] || cp -a "$work/$sum/lib" "$out/"
+        for dir in bin lib; do [ ! -d "$work/$sum/$dir" ] || cp -a "$work/$sum/$dir" "$out/"; done
     done < "$pins"
     cp "$pins" "$out/installed"
 fi

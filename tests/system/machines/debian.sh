@@ -16,12 +16,12 @@ rm -rf "$base"
 mkdir -p "$base"
 
 # The mirror and proxy that this machine's apt uses.
-# shellcheck disable=SC2016
-mirror=$(apt-get indextargets --format '$(RELEASE) $(REPO_URI)' 'Created-By: Packages' 'Component: main' | sed -n 's/^bookworm //p' | sed -n 1p)
+. "$(dirname "$(realpath "$0")")/../../../deploy/lib/download.sh"
+mirror=$(debian_mirror || public_debian_mirror)
 eval "$(apt-config shell http_proxy Acquire::http::Proxy)"
 [ -z "${http_proxy:-}" ] || export http_proxy
 debootstrap --variant=minbase --include="$packages" ${ARCH:+--arch="$ARCH"} "${SUITE:-bookworm}" "$base" \
-    "${mirror:-http://deb.debian.org/debian}" > "$base.log" 2>&1 9>&- ||
+    "$mirror" > "$base.log" 2>&1 9>&- ||
     { tail -5 "$base.log" >&2; exit 1; }
 rm -rf "$base"/var/cache/apt/archives/*.deb "$base"/var/lib/apt/lists/*
 : > "$base/etc/machine-id"
