@@ -21,9 +21,8 @@ addon_programs() { grep -h -m 1 '^name = ' "$repo"/addons/*/Cargo.toml | cut -d'
 
 # Prints the CRD of HTTPRoute. The Gateway API's others are beside it.
 find_route_crd() {
-    find "${KEELSON_SPEC:-$repo/../shared/spec}/gateway-api" -name '*httproutes.yaml' -print -quit 2> /dev/null | grep . && return
-    echo "error: the Gateway API's CRDs are missing: see tests/differential/edge/README.md" >&2
-    return 1
+    local crds
+    crds=$("$repo/tests/harness/reference/fetch.sh" gateway-api) && echo "$crds/gateway.networking.k8s.io_httproutes.yaml"
 }
 
 # build_programs DIR [CARGO OPTION...]: compiles every program. DIR is where cargo puts them with these options.

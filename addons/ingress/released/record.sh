@@ -3,7 +3,7 @@
 #   KEELSON_BIN=RELEASE_BINARIES tests/cluster.sh --addons ingress addons/ingress/released/record.sh VERSION
 set -euo pipefail
 out=$(dirname "$0")/${1:?usage: record.sh VERSION}.json
-crds=${KEELSON_SPEC:-../shared/spec}/gateway-api
+crds=$(tests/harness/reference/fetch.sh gateway-api)
 kubectl create -f "$crds"
 kubectl wait --for=condition=Established crd --all --timeout=120s
 kubectl create -f - << 'END'

@@ -1,9 +1,9 @@
 //! A store and an API server of a test's own, and a client that speaks plain HTTP to it.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -32,8 +32,8 @@ const EVENT: Duration = Duration::from_secs(20);
 
 /// The server's certificate, which its clients trust.
 const CERTIFICATE: &str = "tls.crt";
-/// Debian's store.
-const ETCD: &str = "/usr/bin/etcd";
+/// Debian 12's etcd 3.4.
+static ETCD: LazyLock<PathBuf> = LazyLock::new(|| keelson_testkit::upstream::program("etcd-old"));
 
 /// Whose name the tokens of a server that gives them are in.
 pub const TOKEN_ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
@@ -49,11 +49,7 @@ pub struct Store {
 impl Store {
     /// One that answers.
     pub async fn start() -> Self {
-        assert!(
-            Path::new(ETCD).exists(),
-            "{ETCD} is missing: `apt-get install etcd-server` brings it, as tests/run.sh does"
-        );
-        Self::start_program(ETCD.as_ref(), "").await
+        Self::start_program(&ETCD, "").await
     }
 
     /// Our own store, from `KEELSON_BIN` or the build directory.
@@ -102,14 +98,14 @@ impl Store {
 
     /// Starts it with what it had. It may take a while until it answers.
     pub fn start_again(&mut self) {
-        self.process = run_store(ETCD.as_ref(), self.dir.path(), &self.url, &self.peer, "");
+        self.process = run_store(&ETCD, self.dir.path(), &self.url, &self.peer, "");
     }
 
     /// Puts an empty etcd at the same address, as after a replaced disk.
     pub async fn replace(&mut self, flags: &str) {
         self.kill();
         std::fs::remove_dir_all(self.dir.path().join("member")).unwrap();
-        self.process = run_store(ETCD.as_ref(), self.dir.path(), &self.url, &self.peer, flags);
+        self.process = run_store(&ETCD, self.dir.path(), &self.url, &self.peer, flags);
         let endpoint = tonic::transport::Endpoint::from_shared(self.url.clone()).unwrap();
         crate::wait::until("etcd answers", async || {
             endpoint.connect().await.is_ok() && self.range_at("any", 0).await.is_ok()

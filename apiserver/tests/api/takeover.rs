@@ -73,7 +73,6 @@ fn without_version(mut object: Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs upstream's fixtures"]
 async fn a_store_filled_by_upstream_is_taken_over() {
     let spec = specification::external();
     let store = Store::start().await;

@@ -3,7 +3,7 @@
 #   tests/differential/edge/gateway.sh [PYTEST_ARGUMENT...]
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../../.."
-GATEWAY_CRDS=$(realpath -e "${KEELSON_SPEC:-../shared/spec}/gateway-api")
+GATEWAY_CRDS=$(tests/harness/reference/fetch.sh gateway-api)
 TRAEFIK=${TRAEFIK:-$(realpath "$(tests/harness/reference/fetch.sh traefik)")/traefik}
 bin=$(tests/differential/edge/install.sh)
 export GATEWAY_CRDS TRAEFIK

@@ -6,6 +6,7 @@
 # KEELSON_BIN names the directory of the programs, INGRESS another keelson-ingress, and KUBECTL another kubectl.
 set -euo pipefail
 cd "$(dirname "$(realpath "$0")")/../../.."
+crds=$(tests/harness/reference/fetch.sh gateway-api)
 . tests/system/machines/assert.sh
 if [ "${1:-}" != --inside ]; then
     export KUBECTL=${KUBECTL:-$(tests/harness/reference/fetch.sh kubernetes)/kubectl}
@@ -15,7 +16,6 @@ if [ "${1:-}" != --inside ]; then
 fi
 repo=$PWD bin=$(realpath "${KEELSON_BIN:-target/debug}")
 KUBECTL=$(realpath "$KUBECTL") ingress=$(realpath "${INGRESS:-$bin/keelson-ingress}")
-crds=$(realpath -e "${KEELSON_SPEC:-../shared/spec}/gateway-api")
 dir=$(mktemp -d)
 cd "$dir"
 unset {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY

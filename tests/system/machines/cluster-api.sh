@@ -19,7 +19,8 @@ forwarded() {
 }
 
 etcd_on() {
-    forwarded "etcd-$1" 2379 etcdctl --endpoints https://127.0.0.1:12345 --cacert "$pki/etcd/ca.crt" \
+    forwarded "etcd-$1" 2379 "$("$repo/tests/harness/reference/fetch.sh" etcd-old)/etcdctl" \
+        --endpoints https://127.0.0.1:12345 --cacert "$pki/etcd/ca.crt" \
         --cert "$work/provider.crt" --key "$work/provider.key" "${@:2}"
 }
 member_id() { etcd_on c1 member list | awk -F', ' -v name="$1" '$3 == name { print $1 }'; }

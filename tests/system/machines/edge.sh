@@ -5,7 +5,7 @@
 old=${1:?usage: edge.sh OLD_BIN_DIR [BIN_DIR]}
 bin=${2:-}
 . "$(dirname "$(realpath "$0")")/cluster.sh"
-crds=${KEELSON_SPEC:-$repo/../shared/spec}/gateway-api
+crds=$("$repo/tests/harness/reference/fetch.sh" gateway-api)
 node=10.98.7.1 ingress=10.98.7.200 gateway=10.98.7.201
 
 # fetch HOST ADDRESS: succeeds only with the owner's certificate and backend.

@@ -84,7 +84,6 @@ fn broken_bytes_are_refused_without_panic() {
 }
 
 #[test]
-#[ignore = "needs upstream's fixtures"]
 fn fixtures_go_both_ways_byte_for_byte() {
     let mut failures = Vec::new();
     let mut seen = 0;

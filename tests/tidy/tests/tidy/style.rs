@@ -20,9 +20,6 @@ const LINE_COLUMNS_MAX: usize = 120;
 /// Files that are longer, with the length they may not pass.
 const OVERSIZED: &[(&str, usize)] = &[];
 
-/// The only accepted reason to skip a test. `tests/run.sh` runs these tests when the fixtures are present.
-const NEEDS_FIXTURES: &str = " = \"needs upstream's fixtures\"]";
-
 /// Names that say nothing about what is inside.
 const BANNED_NAMES: &[&str] = &["utils", "util", "helpers", "helper", "common", "misc", "manager"];
 
@@ -140,7 +137,7 @@ fn nothing_is_left_for_later_or_left_out() {
     let mut wrong = Vec::new();
     for (path, text) in sources() {
         for (index, line) in text.lines().enumerate() {
-            if banned.iter().any(|word| line.contains(word.as_str())) && !line.ends_with(NEEDS_FIXTURES) {
+            if banned.iter().any(|word| line.contains(word.as_str())) {
                 wrong.push(format!("{path}:{}: {}", index + 1, line.trim()));
             }
         }
