@@ -12,7 +12,8 @@
 . "$repo/deploy/lib/build.sh"
 . "$repo/deploy/lib/workers.sh"
 . "$repo/deploy/lib/autostart.sh"
-. "$repo/deploy/images/programs.sh"
+. "$repo/deploy/lib/host.sh"
+. "$repo/deploy/lib/download.sh"
 
 build=yes profile=local sample=yes autostart=yes runtime= crun= node= nodes= subnet=
 addons=()
@@ -43,6 +44,8 @@ case $runtime in '' | crun | runc) ;; *) fail "unknown runtime $runtime: crun or
 [[ $nodes =~ ^([1-9]|1[0-6])?$ ]] || fail "--nodes must be a number from 1 to 16"
 [[ $subnet =~ ^(([0-9]{1,3}\.){3}0/24)?$ ]] || fail "--subnet must be a range such as 10.213.0.0/24"
 as_root
+use_sudo_users_rust
+trap return_files EXIT
 dir=$(realpath -ms "$dir")
 bin=$(binaries)
 
@@ -57,36 +60,22 @@ nodes=${nodes:-$(($(workers | wc -l) + 1))}
 runtime=${runtime:-runc}
 [ -z "$subnet" ] || [ "$nodes" -gt 1 ] || fail "--subnet needs --nodes"
 
-apt_install() {
-    say "installing $*"
-    export DEBIAN_FRONTEND=noninteractive
-    [ -n "${apt_updated:-}" ] || apt-get -qq update || return
-    apt_updated=yes
-    apt-get -qq install -y --no-install-recommends "$@" > /dev/null
-}
-
 install_missing() {
-    local missing=() pair
-    for pair in containerd:containerd runc:runc nft:nftables ip:iproute2 conntrack:conntrack; do
-        command -v "${pair%%:*}" > /dev/null || missing+=("${pair##*:}")
-    done
-    gcc_links_statically || missing+=(build-essential)
-    busybox_has_httpd || missing+=(busybox-static)
-    [ $build = no ] || command -v protoc > /dev/null || missing+=(protobuf-compiler)
-    [ $build = no ] || [ -e /usr/include/google/protobuf/descriptor.proto ] || missing+=(libprotobuf-dev)
-    [ -x /usr/lib/cni/bridge ] || missing+=(containernetworking-plugins)
-    [ ${#missing[@]} = 0 ] || apt_install "${missing[@]}" || fail "apt could not install ${missing[*]}"
+    local packages=(containerd runc nftables iproute2 conntrack procps containernetworking-plugins busybox-static)
+    [ $build = no ] || { need_rust && packages+=(protobuf-compiler libprotobuf-dev); }
+    # The sandbox image is compiled too.
+    [[ $build = no && -e $dir/images/pause.tar ]] || packages+=(build-essential)
+    install_packages "${packages[@]}"
 }
 
-# Installs the pinned kubectl, unless the host has one as new.
+# Installs the pinned kubectl, unless the host has a supported one.
 provide_kubectl() {
-    local arch version program missing=() link=$repo/deploy/kubectl/link.sh
-    arch=$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')
-    version=$(awk -v arch="$arch" '$1 == arch {print $2}' "$repo/deploy/kubectl/pins")
-    if "$link" wanted "$version"; then
-        for program in curl unzip zstd; do command -v $program > /dev/null || missing+=($program); done
-        [ ${#missing[@]} = 0 ] || apt_install ca-certificates "${missing[@]}" || true
-        say "installing kubectl $version"
+    local arch version program
+    arch=$(host_arch)
+    version=$(awk -v arch="$arch" '$1 == arch {oldest = $2} END {print oldest}' "$repo/deploy/kubectl/pins")
+    if "$repo/deploy/kubectl/link.sh" wanted "$version"; then
+        (install_packages ca-certificates curl unzip zstd) || true
+        say "installing kubectl"
         if program=$("$repo/deploy/kubectl/fetch.sh" "$arch"); then
             install -D "$program" "$dir/bin/kubectl"
             PATH=$dir/bin:$PATH
@@ -95,24 +84,24 @@ provide_kubectl() {
             echo "warning: using the host's old kubectl, which may lack commands that the manual uses" >&2
         fi
     fi
-    [ ! -x "$dir/bin/kubectl" ] || PATH=${PATH#"$dir/bin:"} "$link" add "$dir/bin/kubectl"
 }
 
-# Lets kubeadm find this cluster. A cluster in the default directory also puts kubeadm on the PATH, if there is none.
-provide_kubeadm() {
+# Lets kubeadm find this cluster. Only a cluster in the default directory puts kubectl and kubeadm on the PATH, because
+# another directory may be deleted without down.sh.
+link_programs() {
     mkdir -p "$dir/bin"
     other_cluster_runs || ln -sfn "$dir" $current_link
     ln -sfn "$(realpath "$bin")/kubeadm" "$dir/bin/kubeadm"
-    [ "$dir" != $default_dir ] || PATH=${PATH#"$dir/bin:"} command -v kubeadm > /dev/null ||
+    [ "$dir" = $default_dir ] || return 0
+    [ ! -x "$dir/bin/kubectl" ] || PATH=${PATH#"$dir/bin:"} "$repo/deploy/kubectl/link.sh" add "$dir/bin/kubectl"
+    PATH=${PATH#"$dir/bin:"} command -v kubeadm > /dev/null ||
         ln -sfn "$dir/bin/kubeadm" /usr/local/bin/kubeadm || echo "warning: kubeadm is not on the PATH; it is $dir/bin/kubeadm" >&2
 }
 
 # runc is the default, as on an installed node. crun starts pods faster (docs/decisions/0007-crun-on-the-local-cluster.md).
 choose_runtime() {
     mkdir -p "$dir/log"
-    if [ "$runtime" = crun ] && ! command -v crun > /dev/null; then
-        apt_install crun 2> "$dir/log/crun.log"
-    fi
+    [ "$runtime" != crun ] || install_packages crun
     find_crun > "$dir/log/crun.log" 2>&1
     [ "$runtime" = crun ] && [ -z "$crun" ] || return 0
     say "crun does not work on this host (see $dir/log/crun.log); using runc"
@@ -336,13 +325,13 @@ show() {
 use_installed_package
 install_missing
 choose_runtime
+provide_kubectl
 [ $build = no ] || build
 [ -x "$bin/kubeadm" ] || fail "$bin/kubeadm is missing: run without --no-build"
-provide_kubectl
 forget_previous_boot
 choose_subnet
 stop_if_address_changes
-provide_kubeadm
+link_programs
 export KUBECONFIG=$dir/admin.conf
 write_containerd_config "$dir"
 start_cluster
@@ -354,4 +343,7 @@ elif can_autostart; then
     say "the cluster will start at boot, until you run deploy/down.sh"
 fi
 [ $sample = no ] || { deploy_sample && show; }
-printf '\nThe cluster is up. To use it:\n  export KUBECONFIG=%s/admin.conf\n  kubectl get pods -A\n' "$dir"
+printf '\nThe cluster is up. To use it:\n'
+[ -z "$sudo_user" ] || echo '  sudo -s'
+[ "$dir" = $default_dir ] || echo "  export PATH=$dir/bin:\$PATH"
+printf '  export KUBECONFIG=%s/admin.conf\n  kubectl get pods -A\n' "$dir"

@@ -55,4 +55,4 @@ other_cluster_runs() {
     return 1
 }
 
-as_root() { [ "$(id -u)" = 0 ] || fail "run as root: containers, mounts and nftables need it"; }
+as_root() { [ "$(id -u)" = 0 ] || fail "run as root or with sudo: containers, mounts and nftables need it"; }
