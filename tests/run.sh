@@ -11,18 +11,21 @@
 #   tests/run.sh --list             the name, tier and needs of every suite
 # With --jobs N first, N long suites of machines run side by side. Three fit on two cores.
 # With --since COMMIT, status and due accept a long suite's pass from that commit or a later one.
-# Running suites needs root, and installs what is missing with apt.
+# Running suites needs root or sudo, and Rust. What else is missing is installed with apt or downloaded.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 repo=$PWD target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 run_directory=$(realpath -m "${KEELSON_RUN_DIR:-$target}")
-logs=$run_directory/stages spec=${KEELSON_SPEC:-../shared/spec} optimized=$run_directory/optimized-programs
+logs=$run_directory/stages optimized=$run_directory/optimized-programs
 export CARGO_TERM_COLOR=never KEELSON_BIN=$run_directory/programs
-ignored=all
-[ -d "$spec/fixtures" ] || ignored=default
+# git refuses another user's clone, although this script from it runs already.
+export "GIT_CONFIG_KEY_${GIT_CONFIG_COUNT:=0}=safe.directory" "GIT_CONFIG_VALUE_$GIT_CONFIG_COUNT=$(pwd -P)"
+export GIT_CONFIG_COUNT=$((GIT_CONFIG_COUNT + 1))
 refuse() { echo "error: $*" >&2; exit 2; }
 # shellcheck source=deploy/lib/build.sh
 . deploy/lib/build.sh
+# shellcheck source=deploy/lib/host.sh
+. deploy/lib/host.sh
 # shellcheck source=tests/harness/stages.sh
 . tests/harness/stages.sh
 # shellcheck source=tests/harness/table.sh
@@ -43,14 +46,7 @@ rows() {
 # selects PATTERN: whether a selected suite has such a tier or need.
 selects() { grep -qE " ($1)\b" <<< "$selected"; }
 
-# lack_of SUITE: prints what the suite needs and apt cannot install, and fails if there is nothing.
-lack_of() {
-    case $(rows "$1") in
-        *CRDs*) [ ! -d "$spec/gateway-api" ] && echo "$spec/gateway-api is missing (see tests/differential/edge/README.md)" ;;
-        *micromamba*) [ -z "${OPENSEARCH:-}" ] && ! command -v micromamba > /dev/null && echo "micromamba is missing" ;;
-        *) false ;;
-    esac
-}
+lacks_micromamba() { [[ $(cell needs "$1") = *micromamba* && -z ${OPENSEARCH:-} ]] && ! command -v micromamba > /dev/null; }
 
 read_options() {
     while [ $# -gt 0 ]; do
@@ -67,7 +63,7 @@ read_options() {
 select_due() {
     local name seconds left=$((60 * minutes))
     while read -r name seconds; do
-        if [ "$seconds" -gt $left ] || lack_of "$name" > /dev/null; then continue; fi
+        if [ "$seconds" -gt $left ] || lacks_micromamba "$name"; then continue; fi
         left=$((left - seconds)) expected_s[$name]=$seconds
         selected+=$(rows "$name")$'\n'
     done < <(needed "${since[@]}")
@@ -78,17 +74,15 @@ select_due() {
 # A result counts only if the whole suite ran on this tree's programs.
 is_recorded() {
     [[ -n $noted_index && -z ${KEELSON_OPTIMIZED_BIN:-}${KEELSON_PACKAGES:-}${KEELSON_PROFILES:-}${STEPS:-} ]] &&
-        [[ $ignored = all || $1 != @(unit|integration) ]]
+        { [ "$1" != clippy ] || has_minimum_rust; }
 }
 
 # in_turn NAME...: runs those of the suites that are selected and have not run.
 in_turn() {
-    local name lack
+    local name
     for name; do
         if ! grep -q "^$name " <<< "$selected" || ! (set -C && : > "$logs/$name.log") 2> /dev/null; then continue; fi
-        if lack=$(lack_of "$name"); then
-            skip "$name, because $lack"
-        elif [[ -n $minutes && $((SECONDS + ${expected_s[$name]:-0})) -gt $((60 * minutes)) ]]; then
+        if [[ -n $minutes && $((SECONDS + ${expected_s[$name]:-0})) -gt $((60 * minutes)) ]]; then
             skip "$name, because it no longer fits into $minutes minutes"
         else
             stage "$name" run_suite "$name"
@@ -106,7 +100,8 @@ fi
 mode=${1:-} minutes='' since=() selected='' noted_index='' test_programs=()
 declare -A expected_s
 index=$(mktemp)
-trap 'rm -f "$index"' EXIT
+use_sudo_users_rust
+trap 'rm -f "$index"; return_files' EXIT
 trap 'exit 130' INT TERM
 if [ -e .git ]; then note_sources "$index"; elif [[ $mode = @(status|due) ]]; then refuse "$mode needs a git checkout"; fi
 case $mode in
@@ -121,18 +116,16 @@ case $mode in
 esac
 mapfile -t names < <(awk 'NF { print $1 }' <<< "$selected")
 
+install_needs
 rm -rf "$logs"
 mkdir -p "$logs"
-install_packages
 if [ "$mode" = --prepare ]; then
-    for name in "${names[@]}"; do ! lack=$(lack_of "$name") || refuse "$name cannot run, because $lack"; done
     prepare
     prepare_tests
     exit
 fi
-trap 'summary $?; rm -f "$index"' EXIT
+trap 'summary $?; rm -f "$index"; return_files' EXIT
 [ "$mode" != --no-cluster ] || skip "the tests that start clusters"
-[ $ignored = all ] || skip "the tests marked \"needs upstream's fixtures\", because $spec/fixtures is missing (see tests/fixtures/spec/README.md)"
 if selects long; then
     export KEELSON_SEED=${KEELSON_SEED:-$((SRANDOM % 1000000000))}
     say "KEELSON_SEED=$KEELSON_SEED"
@@ -141,7 +134,7 @@ fi
 in_turn rustfmt
 [ "$mode" = due ] || stop_on_failure
 # Each of these uses one core, or waits for a download.
-in_turn shellcheck dashboard-checks workflows book kubectl-choice sample-image runner release-resume dependencies api-types python-lints &
+in_turn shellcheck dashboard-checks workflows book downloads kubectl-choice sample-image host-setup runner release-resume dependencies api-types python-lints &
 if selects 'build|cluster|machines|qemu'; then prepare; fi
 wait
 [ "$mode" = due ] || stop_on_failure

@@ -25,5 +25,5 @@ jobs:
   advisories:
     uses: ./.github/workflows/tests.yml
     with:
-      command: tests/tidy/dependencies.sh advisories
+      command: tests/harness/install.sh --for - && tests/tidy/dependencies.sh advisories
       logs: advisories

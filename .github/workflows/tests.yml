@@ -35,16 +35,6 @@ jobs:
           # The upgrade tests build earlier releases.
           fetch-depth: 0
           persist-credentials: false
-      - name: Prepare
-        run: |
-          git config --global --add safe.directory "$PWD"
-          rustup component add clippy rustfmt
-          apt-get -qq update
-          DEBIAN_FRONTEND=noninteractive apt-get -qq install -y --no-install-recommends python3-venv
-      - uses: actions/setup-node@v5
-        with:
-          node-version: 20
-          package-manager-cache: false
       - name: Test
         env:
           COMMAND: ${{ inputs.command }}

@@ -1,45 +1,36 @@
 #!/usr/bin/env bash
-# Installs the Debian packages and the test runner that the quick and ci tiers need, where they are missing. Needs root.
-#   install.sh [PACKAGE...]      these packages too
+# Installs the Debian packages, Rust tools and upstream's files that suites need, where they are missing.
+#   install.sh [--for NEEDS] [PACKAGE...]      these packages too
+# NEEDS are words of that column of tests/suites.tsv. The default covers the quick and ci tiers.
 set -euo pipefail
-# shellcheck source=deploy/images/programs.sh
-. "$(dirname "$(realpath "$0")")/../../deploy/images/programs.sh"
+here=$(dirname "$(realpath "$0")")
+repo=$(realpath "$here/../..")
+. "$here/../../deploy/lib/needs.sh"
+. "$here/../../deploy/lib/host.sh"
+needs='build machines CRDs'
+[ "${1:-}" != --for ] || { needs=${2:?--for needs words} && shift 2; }
+needs() { [[ $needs =~ $1 ]]; }
 
-missing=()
-for name; do
-    [ "$(dpkg-query --show --showformat '${db:Status-Status}' "$name" 2> /dev/null)" = installed ] || missing+=("$name")
+# What cannot be installed comes first, and then what may be out of reach.
+! needs 'build|cluster|machines|qemu' || [ "$(id -u)" = 0 ] || fail "run as root or with sudo: the tests make namespaces and mounts"
+need_rust
+! needs micromamba || [ -n "${OPENSEARCH:-}" ] || need micromamba "it from https://mamba.readthedocs.io, or set OPENSEARCH"
+install_packages ca-certificates curl
+! needs build || "$here/reference/fetch.sh" fixtures > /dev/null
+! needs CRDs || "$here/reference/fetch.sh" gateway-api > /dev/null
+
+packages=(build-essential git jq libprotobuf-dev protobuf-compiler python3-venv unzip zstd "$@")
+! needs 'build|cluster|machines|qemu' || packages+=(busybox-static conntrack e2fsprogs iproute2 iptables kmod nftables openssl procps)
+! needs 'cluster|machines|qemu' || packages+=(containerd containernetworking-plugins crun libfaketime runc)
+! needs 'machines|qemu' || packages+=(debootstrap systemd-container)
+! needs qemu || packages+=(qemu-system-x86)
+install_packages "${packages[@]}"
+
+for component in rustfmt clippy; do
+    cargo "${component#rust}" --version > /dev/null 2>&1 || rustup component add $component || fail "install $component for this Rust"
 done
-command -v protoc > /dev/null || missing+=(protobuf-compiler)
-[ -e /usr/include/google/protobuf/descriptor.proto ] || missing+=(libprotobuf-dev)
-gcc_links_statically || missing+=(build-essential)
-command -v etcd > /dev/null || missing+=(etcd-server)
-command -v etcdctl > /dev/null || missing+=(etcd-client)
-command -v nft > /dev/null || missing+=(nftables)
-command -v conntrack > /dev/null || missing+=(conntrack)
-command -v curl > /dev/null || missing+=(curl)
-command -v ip > /dev/null || missing+=(iproute2)
-[ ! -d "/lib/modules/$(uname -r)" ] || command -v modprobe > /dev/null || missing+=(kmod)
-command -v mkfs.ext4 > /dev/null || missing+=(e2fsprogs)
-command -v containerd > /dev/null || missing+=(containerd runc)
-command -v crun > /dev/null || missing+=(crun)
-[ -x /usr/lib/cni/bridge ] || missing+=(containernetworking-plugins)
-busybox_has_httpd || missing+=(busybox-static)
-command -v debootstrap > /dev/null || missing+=(debootstrap)
-command -v systemd-nspawn > /dev/null || missing+=(systemd-container)
-command -v openssl > /dev/null || missing+=(openssl)
-command -v iptables > /dev/null || missing+=(iptables)
-command -v unzip > /dev/null || missing+=(unzip)
-command -v zstd > /dev/null || missing+=(zstd)
-command -v jq > /dev/null || missing+=(jq)
-compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' > /dev/null || missing+=(libfaketime)
-command -v shellcheck > /dev/null || missing+=(shellcheck)
-command -v npm > /dev/null || missing+=(nodejs npm)
-command -v chromium > /dev/null || missing+=(chromium fonts-liberation)
-python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
-if [ ${#missing[@]} -gt 0 ]; then
-    echo "installing ${missing[*]}"
-    export DEBIAN_FRONTEND=noninteractive
-    apt-get -qq update
-    apt-get -qq install -y --no-install-recommends "${missing[@]}" > /dev/null
+if needs 'build|cluster|machines|qemu' && ! cargo nextest --version > /dev/null 2>&1; then
+    echo "installing cargo-nextest"
+    # The latest version may need a later Rust.
+    cargo install --locked cargo-nextest@0.9.143
 fi
-command -v cargo-nextest > /dev/null || { echo "installing cargo-nextest"; cargo install --locked cargo-nextest; }

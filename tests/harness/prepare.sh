@@ -1,26 +1,32 @@
 # shellcheck shell=bash disable=SC2154
 # Installs, fetches and builds what the selected suites need; sourced, not run.
-# Expects: names, mode, target, logs, optimized, KEELSON_BIN, table.sh, and the functions selects, lack_of and is_recorded.
+# Expects: names, mode, target, logs, optimized, KEELSON_BIN, host.sh, table.sh, and the functions selects and is_recorded.
 #
 # Every build names the whole workspace: a selection by package has other features and would compile its dependencies again.
 # So would a build without shipped_features.
 
-install_packages() {
-    local packages
+install_needs() {
+    local packages node
     mapfile -t packages < <(options apt "${names[@]}")
-    ! selects qemu || packages+=(kmod qemu-system-x86)
-    tests/harness/install.sh "${packages[@]}"
+    tests/harness/install.sh --for "$(cell needs "${names[@]}")" "${packages[@]}"
+    selects 'cluster|machines|qemu' || has_option fetch:nodejs "${names[@]}" || return 0
+    # Debian 12's Node.js is too old.
+    if is_at_least 20 "$(version_of node --version)" && npm --version > /dev/null 2>&1; then return; fi
+    node=$(tests/harness/reference/fetch.sh nodejs)
+    mkdir -p "$target/path"
+    ln -sf "$node"/{node,npm,npx} "$target/path/"
+    PATH=$target/path:$PATH
 }
 
 # The suites have no network, so everything is fetched beforehand.
 fetch() {
     local name
     cargo fetch --locked
-    for name in kubernetes etcd; do tests/harness/reference/fetch.sh $name; done
-    selects 'cluster|machines|qemu' || return 0
-    for name in etcd-old kubectl-old docker-registry nginx prometheus rsyslog traefik $(options fetch "${runnable[@]}"); do
-        [[ $name = opensearch && -n ${OPENSEARCH:-} ]] || tests/harness/reference/fetch.sh "$name"
+    for name in kubernetes etcd $(options fetch "${names[@]}"); do
+        [[ $name = nodejs || ($name = opensearch && -n ${OPENSEARCH:-}) ]] || tests/harness/reference/fetch.sh "$name"
     done
+    selects 'cluster|machines|qemu' || return 0
+    for name in etcd-old kubectl-old docker-registry nginx prometheus rsyslog traefik; do tests/harness/reference/fetch.sh $name; done
     tests/fixtures/clients/install.sh
     deploy/kubectl/fetch.sh "$(dpkg --print-architecture)"
     ! selects machines || tests/system/machines/base.sh "${KEELSON_MACHINES:-/var/lib/keelson/machines}/base"
@@ -94,17 +100,15 @@ prepare_tests() { [ ${#test_programs[@]} = 0 ] || step test-build build_tests; }
 
 # Does everything but prepare_tests, for which it sets test_programs.
 prepare() {
-    local name fetching runnable=() plain=() long=()
+    local name fetching plain=() long=()
     for name in "${names[@]}"; do
-        ! lack_of "$name" > /dev/null || continue
-        runnable+=("$name")
         ! has_option no-programs "$name" || continue
         case $(cell needs "$name") in
             *optimized*) long+=("$name") ;;
             *build* | *cluster* | *machines* | *qemu*) plain+=("$name") ;;
         esac
     done
-    mapfile -t test_programs < <(options test "${runnable[@]}")
+    mapfile -t test_programs < <(options test "${names[@]}")
     export KEELSON_SCENARIOS=
     [[ " ${test_programs[*]} " != *' --test=scenarios '* ]] || KEELSON_SCENARIOS=$logs/scenarios.json
     fetch > "$logs/fetch.log" 2>&1 &

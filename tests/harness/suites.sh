@@ -1,22 +1,25 @@
 # shellcheck shell=bash disable=SC2034,SC2154
 # Runs a suite's command from tests/suites.tsv, and defines the functions and variables that those commands use; sourced, not run.
-# Expects: target, ignored, optimized, previous, older, previous_minor, KEELSON_BIN, build.sh and table.sh.
+# Expects: target, optimized, previous, older, previous_minor, KEELSON_BIN, build.sh, host.sh and table.sh.
 # A command that makes no network namespace of its own runs under `isolated`.
 
 isolated() { tests/harness/isolated.sh "$@"; }
 
 # nextest FILTER: runs tests from the suite's test programs.
-nextest() { isolated cargo nextest run --workspace "${shipped_features[@]}" --frozen "${tests[@]}" --run-ignored "$ignored" -E "$1"; }
+nextest() { isolated cargo nextest run --workspace "${shipped_features[@]}" --frozen "${tests[@]}" -E "$1"; }
 
 unit_tests='(kind(lib) & !package(keelson-store-tests)) | package(keelson-tidy)'
 store_settings_tests='(package(keelson-store-tests) & test(/^(flags|foreign|limits|operators|refusals)::/))'
 wireguard_tests='(package(keelson-network-tests) & test(/^wireguard::/))'
 
+# Another version of ShellCheck has other lints.
 lint_scripts() {
+    local shellcheck
+    shellcheck=$(tests/harness/reference/fetch.sh shellcheck)/shellcheck || return
     git ls-files --stage '*.sh' | grep -v ^120000 | cut -f2 | grep -vxFf tests/tidy/shellcheck-exempt.txt |
-        xargs shellcheck --external-sources --source-path=SCRIPTDIR || return
+        xargs "$shellcheck" --external-sources --source-path=SCRIPTDIR || return
     # The commands keep their line numbers. The runner sets their variables.
-    cut -f "${columns[command]}" tests/suites.tsv | shellcheck --shell=bash --exclude=SC2154 -
+    cut -f "${columns[command]}" tests/suites.tsv | "$shellcheck" --shell=bash --exclude=SC2154 -
 }
 
 # A new directory for clippy starts with the build's macros, build scripts and C libraries, which it would compile again.
@@ -27,10 +30,14 @@ seed_lint_directory() {
         cp -a "$target/debug"/{build,.fingerprint} "$target/lint/debug/"
 }
 
-# Clippy's own directory keeps it from locking that of the tests.
+has_minimum_rust() { [ "$(version_of rustc --version)" = "$(minimum_rust)" ]; }
+
+# Clippy's own directory keeps it from locking that of the tests. A later Rust has lints that the code has never met.
 lint_rust() {
+    local level=(-D warnings)
+    has_minimum_rust || { level=(--cap-lints warn) && echo "note: clippy's lints are errors only with Rust $(minimum_rust)" >> "$logs/notes"; }
     seed_lint_directory || return
-    in_idle_time cargo clippy --workspace "${shipped_features[@]}" --all-targets --locked --target-dir "$target/lint" -- -D warnings
+    in_idle_time cargo clippy --workspace "${shipped_features[@]}" --all-targets --locked --target-dir "$target/lint" -- "${level[@]}"
 }
 
 # compare_kubelets PROGRAM SEED: the lives mostly wait, so their two halves and the handovers run side by side.

@@ -13,9 +13,10 @@ create_repository() {
     rm -rf "$repo"
     install -D "$here/../run.sh" "$repo/tests/run.sh"
     install -D -t "$repo/tests/harness" "$here"/{stages,table,prepare,results,suites}.sh
-    install -D -t "$repo/deploy/lib" "$here/../../deploy/lib/build.sh"
-    install /bin/true "$repo/tests/harness/install.sh"
+    install -D -t "$repo/deploy/lib" "$here"/../../deploy/lib/{build,host}.sh
+    install -D -t "$repo/deploy/images" "$here/../../deploy/images/programs.sh"
     cat >> "$repo/tests/harness/suites.sh" << 'END'
+install_needs() { :; }
 prepare() { :; }
 mock() {
     echo "$1" >> "$WORK/ran"
