@@ -4,7 +4,7 @@
 #     --arch amd64|arm64     target architecture (default: this machine's)
 #     --bin-dir DIR          package these binaries instead of building a release
 #     --out DIR              output directory (default: target/packages)
-#     --format FORMAT        deb, rpm, tar or all (default: all, which has the RPM only if rpmbuild is installed)
+#     --format FORMAT        deb, rpm, tar or all (default: all, which needs dpkg-deb for the .deb and rpmbuild for the RPM)
 #     --portable             fail, instead of warning, if the programs need a glibc newer than RHEL 9's
 #     --pgo                  optimize the API server and the store with a profile; needs root (see docs/internals/release.md)
 #     --key KEY              include the repository's public key, from GnuPG's keyring
@@ -20,8 +20,13 @@ export CARGO_TARGET_DIR=$target
 . "$repo/deploy/lib/build.sh"
 . "$repo/deploy/lib/pgo.sh"
 . "$repo/deploy/lib/needs.sh"
+. "$repo/deploy/lib/host.sh"
+. "$repo/deploy/lib/download.sh"
+work=''
+use_sudo_users_rust
+trap 'rm -rf "$work"; return_files' EXIT
 
-host=$(dpkg --print-architecture)
+host=$(host_arch)
 arch=$host bin='' out=$target/packages format=all compression=xz tar_suffix=.gz kubectl=yes kubectl_version='' portable=no pgo=no key=''
 glibc_floor=2.34
 while [ $# -gt 0 ]; do
@@ -48,7 +53,7 @@ case $arch in
     arm64) cpu=aarch64 elf=183 ;;
     *) fail "unknown architecture $arch: use amd64 or arm64" ;;
 esac
-tools=$cpu-linux-gnu emulator=()
+tools='' emulator=()
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$repo/Cargo.toml")
 programs=(kubeadm kubelet kube-proxy keelson-network cluster-dns kube-store kube-apiserver kube-scheduler
     kube-controller-manager keelson-supervisor)
@@ -58,21 +63,22 @@ for name in $(addon_programs); do
 done
 
 [ "$format" != rpm ] || need rpmbuild rpm
+[ "$format" != deb ] || need dpkg-deb dpkg
 if [ "$arch" = "$host" ]; then
-    need "$tools-gcc" build-essential
+    gcc_links_statically || fail "gcc cannot link a static program: install build-essential, or gcc and glibc-static"
 else
-    need "$tools-gcc" "crossbuild-essential-$arch"
+    tools=$cpu-linux-gnu-
+    need "${tools}gcc" "crossbuild-essential-$arch"
     # The manual pages come from the binaries themselves.
     need "qemu-$cpu" qemu-user
-    emulator=("qemu-$cpu" -L "/usr/$tools")
+    emulator=("qemu-$cpu" -L "/usr/${tools%-}")
 fi
 
 compile() {
     local triple=$cpu-unknown-linux-gnu options=()
-    need cargo "Rust with rustup"
-    need protoc protobuf-compiler
-    [ -e "$(dirname "$(command -v protoc)")/../include/google/protobuf/descriptor.proto" ] ||
-        [ -e /usr/include/google/protobuf/descriptor.proto ] || fail "descriptor.proto is missing: install libprotobuf-dev"
+    need_rust
+    has_package libprotobuf-dev ||
+        fail "protoc or its descriptor.proto is missing: install protobuf-compiler and libprotobuf-dev, or protobuf-devel"
     if [ $pgo = yes ]; then
         bin=$target/optimized
         build_optimized "$bin"
@@ -81,7 +87,7 @@ compile() {
     bin=$target/release
     if [ "$arch" != "$host" ]; then
         [ -d "$(rustc --print target-libdir --target "$triple")" ] || fail "run 'rustup target add $triple' first"
-        options=(--target "$triple" --config "target.$triple.linker=\"$tools-gcc\"")
+        options=(--target "$triple" --config "target.$triple.linker=\"${tools}gcc\"")
         bin=$target/$triple/release
     fi
     build_release "$bin" "${options[@]}"
@@ -96,14 +102,14 @@ stage_programs() {
         [ -x "$bin/$name" ] || fail "$bin/$name is missing"
         [ "$(od -An -j18 -N1 -tu1 "$bin/$name")" -eq $elf ] || fail "$bin/$name is not an $arch program"
         if [ "$bin/$name" -ef "$bin/keelson-multicall" ]; then
-            [ -e "$lib/bin/keelson-multicall" ] || "$tools-strip" -o "$lib/bin/keelson-multicall" "$bin/$name"
+            [ -e "$lib/bin/keelson-multicall" ] || "${tools}strip" -o "$lib/bin/keelson-multicall" "$bin/$name"
             ln -s keelson-multicall "$lib/bin/$name"
         else
-            "$tools-strip" -o "$lib/bin/$name" "$bin/$name"
+            "${tools}strip" -o "$lib/bin/$name" "$bin/$name"
         fi
     done
     for name in kubeadm kubelet kube-store keelson-ingress; do ln -s "../lib/keelson/bin/$name" "$root/usr/bin/"; done
-    CC=$tools-gcc ARCH=$arch "$repo/deploy/images/build.sh" "$lib" pause
+    CC=${tools}gcc ARCH=$arch "$repo/deploy/images/build.sh" "$lib" pause
     install -D -m 644 "$here/sysctl.conf" "$root/usr/lib/sysctl.d/60-keelson.conf"
     install -D -m 644 "$here/modules.conf" "$root/usr/lib/modules-load.d/keelson.conf"
     install -D -m 644 "$here/networkmanager.conf" "$root/usr/lib/NetworkManager/conf.d/60-keelson.conf"
@@ -124,7 +130,7 @@ stage_key() {
 
 check_glibc() {
     local problem
-    glibc=$(find "$lib/bin" -type f -exec "$tools-objdump" -p {} + | sed -n 's/.* GLIBC_\([0-9.]*\)$/\1/p' | sort -V | tail -n 1)
+    glibc=$(find "$lib/bin" -type f -exec "${tools}objdump" -p {} + | sed -n 's/.* GLIBC_\([0-9.]*\)$/\1/p' | sort -V | tail -n 1)
     ! printf '%s\n' "$glibc" $glibc_floor | sort -V -C || return 0
     problem="the programs need glibc $glibc, but RHEL 9 has $glibc_floor: build them on Debian 12"
     [ $portable = no ] || fail "$problem"
@@ -201,6 +207,7 @@ build_tarball() {
 
 build_deb() {
     local file=$out/keelson_${version}_$arch.deb
+    command -v dpkg-deb > /dev/null || { echo "warning: building no .deb: install dpkg" >&2; return 0; }
     install -D -m 755 -t "$root/DEBIAN" "$here"/{postinst,prerm}
     install -m 644 "$here/triggers" "$root/DEBIAN/"
     (cd "$root" && find usr -type f -print0 | sort -z | xargs -0 md5sum) > "$root/DEBIAN/md5sums"
@@ -212,7 +219,7 @@ build_deb() {
 
 build_rpm() {
     local name=keelson-$version-1.$cpu.rpm payload=w6.xzdio
-    command -v rpmbuild > /dev/null || { echo "warning: building no RPM: install rpm" >&2; return 0; }
+    command -v rpmbuild > /dev/null || { echo "warning: building no RPM: install rpm, or rpm-build" >&2; return 0; }
     [ $compression != none ] || payload=w0.gzdio
     cp "$here"/{postinst,prerm} "$work/"
     rpmbuild -bb --target "$cpu-linux" --dbpath "$work/rpm/db" -D "_topdir $work/rpm" -D "_binary_payload $payload" \
@@ -225,7 +232,6 @@ build_rpm() {
 [ -n "$bin" ] || compile
 mkdir -p "$out"
 work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
 root=$work/root lib=$work/root/usr/lib/keelson
 stage_programs
 check_glibc
