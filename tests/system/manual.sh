@@ -51,8 +51,8 @@ step() {
 
 "$repo/deploy/images/build.sh" images
 own_image images/web.tar app:1 > app.tar
-# The last block removes the cluster, so it runs after the tutorial.
-try_it=$(commands "$readme" '^## Try it')
+# The last block removes the cluster, so it runs after the tutorial. tests/run.sh is what runs this script.
+try_it=$(commands "$readme" '^## Try it' | grep -v '^tests/run.sh ')
 equals deploy/down.sh tail -n 1 <<< "$try_it"
 eval "${try_it%deploy/down.sh}" > output
 until_true 180 "the imported image runs" equals Running kubectl get pod app -o jsonpath='{.status.phase}'
