@@ -74,7 +74,7 @@ select_due() {
 # A result counts only if the whole suite ran on this tree's programs.
 is_recorded() {
     [[ -n $noted_index && -z ${KEELSON_OPTIMIZED_BIN:-}${KEELSON_PACKAGES:-}${KEELSON_PROFILES:-}${STEPS:-} ]] &&
-        { [ "$1" != clippy ] || has_minimum_rust; }
+        [[ -z $left_out || $1 != @(unit|integration) ]] && { [ "$1" != clippy ] || has_minimum_rust; }
 }
 
 # in_turn NAME...: runs those of the suites that are selected and have not run.
@@ -97,7 +97,7 @@ if [ "${1:-}" = --jobs ]; then
     jobs=$2
     shift 2
 fi
-mode=${1:-} minutes='' since=() selected='' noted_index='' test_programs=()
+mode=${1:-} minutes='' since=() selected='' noted_index='' left_out='' test_programs=()
 declare -A expected_s
 index=$(mktemp)
 use_sudo_users_rust
@@ -126,6 +126,7 @@ if [ "$mode" = --prepare ]; then
 fi
 trap 'summary $?; rm -f "$index"; return_files' EXIT
 [ "$mode" != --no-cluster ] || skip "the tests that start clusters"
+[ -z "$left_out" ] || skip "the tests named upstream_fixtures_*, whose input cannot be downloaded (see tests/fixtures/spec/README.md)"
 if selects long; then
     export KEELSON_SEED=${KEELSON_SEED:-$((SRANDOM % 1000000000))}
     say "KEELSON_SEED=$KEELSON_SEED"

@@ -35,6 +35,9 @@ jobs:
           # The upgrade tests build earlier releases.
           fetch-depth: 0
           persist-credentials: false
+      # tests/run.sh would go on without them.
+      - name: Fetch upstream's fixtures
+        run: tests/harness/reference/fetch.sh fixtures
       - name: Test
         env:
           COMMAND: ${{ inputs.command }}

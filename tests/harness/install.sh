@@ -7,7 +7,7 @@ here=$(dirname "$(realpath "$0")")
 repo=$(realpath "$here/../..")
 . "$here/../../deploy/lib/needs.sh"
 . "$here/../../deploy/lib/host.sh"
-needs='build machines CRDs'
+needs='build machines'
 [ "${1:-}" != --for ] || { needs=${2:?--for needs words} && shift 2; }
 needs() { [[ $needs =~ $1 ]]; }
 
@@ -16,7 +16,6 @@ needs() { [[ $needs =~ $1 ]]; }
 need_rust
 ! needs micromamba || [ -n "${OPENSEARCH:-}" ] || need micromamba "it from https://mamba.readthedocs.io, or set OPENSEARCH"
 install_packages ca-certificates curl
-! needs build || "$here/reference/fetch.sh" fixtures > /dev/null
 ! needs CRDs || "$here/reference/fetch.sh" gateway-api > /dev/null
 
 packages=(build-essential git jq libprotobuf-dev protobuf-compiler python3-venv unzip zstd "$@")

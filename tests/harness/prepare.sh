@@ -9,6 +9,9 @@ install_needs() {
     local packages node
     mapfile -t packages < <(options apt "${names[@]}")
     tests/harness/install.sh --for "$(cell needs "${names[@]}")" "${packages[@]}"
+    if selects build; then
+        tests/harness/reference/fetch.sh fixtures > /dev/null || { [ $? = 3 ] && left_out=$fixture_tests; } || exit 1
+    fi
     selects 'cluster|machines|qemu' || has_option fetch:nodejs "${names[@]}" || return 0
     # Debian 12's Node.js is too old.
     if is_at_least 20 "$(version_of node --version)" && npm --version > /dev/null 2>&1; then return; fi

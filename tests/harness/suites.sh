@@ -6,8 +6,10 @@
 isolated() { tests/harness/isolated.sh "$@"; }
 
 # nextest FILTER: runs tests from the suite's test programs.
-nextest() { isolated cargo nextest run --workspace "${shipped_features[@]}" --frozen "${tests[@]}" -E "$1"; }
+nextest() { isolated cargo nextest run --workspace "${shipped_features[@]}" --frozen "${tests[@]}" -E "($1) - ${left_out:-none()}"; }
 
+# These read upstream's fixtures. They become `left_out` on a host that cannot download those.
+fixture_tests='test(/::upstream_fixtures_/)'
 unit_tests='(kind(lib) & !package(keelson-store-tests)) | package(keelson-tidy)'
 store_settings_tests='(package(keelson-store-tests) & test(/^(flags|foreign|limits|operators|refusals)::/))'
 wireguard_tests='(package(keelson-network-tests) & test(/^wireguard::/))'

@@ -73,7 +73,7 @@ fn without_version(mut object: Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_filled_by_upstream_is_taken_over() {
+async fn upstream_fixtures_in_a_store_are_taken_over() {
     let spec = specification::external();
     let store = Store::start().await;
     let mut all = Vec::new();

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Puts upstream's files that spec.pins lists under NAME into DIR, and prints DIR.
 #   spec.sh NAME DIR
-# They come from a local copy in KEELSON_SPEC or ../shared/spec, or else from their makers.
+# They come from a local copy in KEELSON_SPEC or ../shared/spec, or else from their makers. The status is 3 if neither has them.
 # The digest covers the files' names and content, because a generated archive can change while its files do not.
 set -euo pipefail
 export LC_ALL=C
@@ -34,7 +34,7 @@ if [ "$(digest "$out")" != "$sum" ]; then
         take "$copy/1.37/$name"
     else
         [ -z "${KEELSON_SPEC:-}" ] || echo "warning: KEELSON_SPEC has no directory $name, so it is downloaded" >&2
-        download "$source" "$work/archive" || fail "the tests need upstream's $name. $advice"
+        download "$source" "$work/archive" || { echo "upstream's $name cannot be downloaded. $advice" >&2; exit 3; }
         tar -xzf "$work/archive" -C "$work" --strip-components=1 --wildcards "*/$directory" || fail "$source is damaged. $advice"
         take "$work/$directory"
     fi

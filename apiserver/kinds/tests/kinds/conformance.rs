@@ -229,7 +229,7 @@ fn defaulted(value: &mut Value, def: &TypeDef, path: &str, missing: &mut Option<
 
 /// Every default the table of fields names is filled in where its field is left out.
 #[test]
-fn defaults_of_the_table_are_filled_in() {
+fn upstream_fixtures_get_the_defaults_of_the_table() {
     let (mut seen, mut wrong) = (0, Vec::new());
     for file in keelson_testkit::specification::json_fixtures() {
         let text = std::fs::read_to_string(file).unwrap();
@@ -252,7 +252,7 @@ fn defaults_of_the_table_are_filled_in() {
 
 /// Filled objects, as an upstream server writes them: nothing may fail on a field it did not expect.
 #[test]
-fn filled_objects_pass_through() {
+fn upstream_fixtures_pass_through() {
     let now: Timestamp = "2026-01-02T00:00:00Z".parse().unwrap();
     let mut seen = 0;
     for file in keelson_testkit::specification::json_fixtures() {

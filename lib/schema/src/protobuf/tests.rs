@@ -84,7 +84,7 @@ fn broken_bytes_are_refused_without_panic() {
 }
 
 #[test]
-fn fixtures_go_both_ways_byte_for_byte() {
+fn upstream_fixtures_round_trip_byte_for_byte() {
     let mut failures = Vec::new();
     let mut seen = 0;
     for path in keelson_testkit::specification::json_fixtures() {
