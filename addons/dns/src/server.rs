@@ -204,7 +204,7 @@ impl Server {
         .answer(question.name(), question.query_type())
     }
 
-    /// Asks the resolvers about the outside name that `aliases` lead to. The response has their code and TC bit, so
+    /// Asks the resolvers about the outside name that `aliases` lead to. The response has their failure and TC bit, so
     /// that the client can tell a failure or a partial answer from a name without addresses.
     async fn follow(
         &self,
@@ -226,7 +226,12 @@ impl Server {
         }
         let packet = query.to_vec().map_err(std::io::Error::other)?;
         let found = decode(&self.forwarder.ask_for(client, &packet, by_tcp).await?, &query)?;
-        let mut response = reply::to(request, found.metadata.response_code);
+        let code = match found.metadata.response_code {
+            // As in CoreDNS, the Service's name exists even if its target does not.
+            ResponseCode::NXDomain => ResponseCode::NoError,
+            code => code,
+        };
+        let mut response = reply::to(request, code);
         response.metadata.truncation = found.metadata.truncation;
         response.add_answers(aliases.into_iter().chain(found.answers));
         response.insert_authorities(found.authorities);

@@ -86,11 +86,11 @@ async fn answer_that_was_cut_inside_a_record_is_marked_as_truncated() {
 }
 
 #[tokio::test]
-async fn answer_has_the_resolvers_code_and_authority() {
-    for code in [
-        ResponseCode::NoError,
-        ResponseCode::NXDomain,
-        ResponseCode::ServFail,
+async fn answer_has_the_resolvers_failure_and_authority() {
+    for (code, expected) in [
+        (ResponseCode::NoError, ResponseCode::NoError),
+        (ResponseCode::NXDomain, ResponseCode::NoError),
+        (ResponseCode::ServFail, ResponseCode::ServFail),
     ] {
         let respond = |query: &Message| {
             let mut response = reply::to(query, code);
@@ -101,7 +101,7 @@ async fn answer_has_the_resolvers_code_and_authority() {
             response.to_vec().unwrap()
         };
         let response = look_up(true, respond).await;
-        assert_eq!(response.metadata.response_code, code);
+        assert_eq!(response.metadata.response_code, expected);
         assert_eq!((response.answers.len(), response.authorities.len()), (1, 1));
     }
 }
