@@ -14,6 +14,8 @@ pub(crate) enum Error {
     ClaimUnreadable(String, kube::Error),
     #[error(transparent)]
     Claim(#[from] claims::Error),
+    #[error("a volume is still being formatted, mounted or given its fsGroup")]
+    StillChanging,
     #[error("{0}")]
     VolumeMode(String),
     #[error("{0} \"{1}\" not found")]

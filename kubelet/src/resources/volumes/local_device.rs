@@ -4,6 +4,7 @@
 
 use super::filesystem::{self, Filesystem};
 use super::{Error, layout, mount};
+use crate::resources::threads::Change;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,6 +67,7 @@ impl LocalDevices {
     /// Mounts the device on `target`, unless that is done.
     pub(super) async fn mount(
         &self,
+        pod_uid: &str,
         device: LocalDevice,
         target: &Path,
         read_only: bool,
@@ -74,8 +76,10 @@ impl LocalDevices {
             self.locks.lock().entry(device.number).or_default().clone(),
             target.to_owned(),
         );
+        let change = Change::begin(pod_uid);
         // A task of its own, because the pod's deletion must not interrupt mkfs or fsck.
         let task = tokio::spawn(async move {
+            let _change = change;
             let _guard = lock.lock().await;
             if !mount::has_mounts_below(&target).await? {
                 if read_only && filesystem::probe(&device.path).await?.is_none() {

@@ -11,22 +11,32 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
+use tokio_util::sync::CancellationToken;
 
 /// Permission bits added to files and to directories, which also get setgid.
 const FILE: u32 = 0o660;
 const DIRECTORY: u32 = 0o2770;
 
 /// Applies a pod's `fsGroup` to a volume, as the pod's `fsGroupChangePolicy` says.
+/// Cancelling this stops at the next file.
 pub(crate) async fn apply_for_pod(pod: &Pod, root: PathBuf, group: u32) -> io::Result<()> {
     let context = pod::spec(pod).security_context.as_ref();
     let policy = context.and_then(|context| context.fs_group_change_policy.as_deref());
     let on_mismatch = policy == Some("OnRootMismatch");
-    let applied = threads::run(move || apply(&root, group, on_mismatch));
+    let cancelled = CancellationToken::new();
+    let _guard = cancelled.clone().drop_guard();
+    let applied = threads::change(pod::uid(pod), move || {
+        apply_until(&root, group, on_mismatch, &cancelled)
+    });
     applied.await.map_err(io::Error::other)?
 }
 
 /// Applies the group to `root` and everything below it; with `on_mismatch` only if the root lacks it.
 pub fn apply(root: &Path, group: u32, on_mismatch: bool) -> io::Result<()> {
+    apply_until(root, group, on_mismatch, &CancellationToken::new())
+}
+
+fn apply_until(root: &Path, group: u32, on_mismatch: bool, cancelled: &CancellationToken) -> io::Result<()> {
     let handle = open(root)?;
     let meta = handle.metadata()?;
     if on_mismatch && is_applied(&meta, group) {
@@ -34,6 +44,9 @@ pub fn apply(root: &Path, group: u32, on_mismatch: bool) -> io::Result<()> {
     }
     let mut refused = 0;
     untrusted::walk(&proc_path(&handle).join("."), |entry| {
+        if cancelled.is_cancelled() {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
         if let Some(file) = entry.locate()?.map(File::from) {
             count_refusal(apply_one(&file, &file.metadata()?, group), &mut refused)?;
         }
@@ -138,5 +151,23 @@ mod tests {
             assert_eq!(outcome.is_ok(), is_skipped, "{code}");
         }
         assert_eq!(refused, 2);
+    }
+
+    #[test]
+    fn cancelled_change_leaves_the_files_and_the_root() {
+        let volume = tempfile::tempdir().unwrap();
+        let file = volume.path().join("f");
+        fs::write(&file, "").unwrap();
+        let before = (mode(volume.path()), mode(&file));
+        let cancelled = CancellationToken::new();
+        cancelled.cancel();
+        apply_until(
+            volume.path(),
+            fs::metadata(&file).unwrap().gid(),
+            false,
+            &cancelled,
+        )
+        .unwrap_err();
+        assert_eq!((mode(volume.path()), mode(&file)), before);
     }
 }

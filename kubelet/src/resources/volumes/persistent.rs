@@ -300,7 +300,7 @@ impl Volumes {
         let is_shared = is_shared.map_err(|error| claim.failed("MountDevice", error))?;
         let mounted = self
             .local_devices
-            .mount(device.clone(), &target, claim.read_only)
+            .mount(pod::uid(pod), device.clone(), &target, claim.read_only)
             .await;
         mounted.map_err(|error| claim.failed("MountDevice", error))?;
         // The link is made last.
@@ -386,7 +386,7 @@ impl Volumes {
             }
         }
         let (from, to) = (source.clone(), target.clone());
-        let bound = threads::run(move || mount::ensure_bound_as_slave(&from, &to)).await?;
+        let bound = threads::change(pod::uid(pod), move || mount::ensure_bound_as_slave(&from, &to)).await?;
         let is_new = bound.map_err(|error| Error::Path(target.clone(), error))?;
         // The link is made last. A running pod's mount is left as it is, unless it had to be made again.
         let is_linked = |user: &&Volume| claim_paths::link(&self.root, pod, &user.name).is_symlink();

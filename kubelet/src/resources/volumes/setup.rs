@@ -34,8 +34,11 @@ use std::fs;
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
+
+/// How long a teardown waits for the pod's cancelled setup before it frees the other volumes.
+const CHANGES_WAIT: Duration = Duration::from_secs(10);
 
 /// Why a volume is not there: the text of the FailedMount event.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -200,6 +203,7 @@ impl Volumes {
 
     async fn remove_all(&self, pod_uid: &str) -> Result<(), Error> {
         self.writers.release(pod_uid).await;
+        let settled = tokio::time::timeout(CHANGES_WAIT, threads::wait_for_changes(pod_uid)).await;
         self.certificates.release(pod_uid);
         self.trust_bundles.release(pod_uid);
         let unpublished = self.csi.unpublish_all(pod_uid).await;
@@ -222,6 +226,8 @@ impl Volumes {
         let released = released.await;
         unpublished?;
         released?;
+        // A mount may still appear, so the directory stays and no other pod gets the volumes.
+        settled.map_err(|_| Error::StillChanging)?;
         off_thread(unmount_pod).await?;
         let waiting = self.users.lock().release(pod_uid);
         self.objects.notify(&waiting);
@@ -295,7 +301,8 @@ impl Volumes {
                 applied.map_err(|error| failed("SetUp", &error))?;
             }
             let (to, read_only) = (target.clone(), filesystem.read_only);
-            let bound = mount::off_thread(move || mount::ensure_bound(&path, &to, read_only)).await;
+            let bound = threads::change(uid, move || mount::ensure_bound(&path, &to, read_only)).await;
+            let bound = bound.map_err(|error| failed("SetUp", &error))?;
             bound.map_err(|error| failed("SetUp", &error))?;
             path = target;
         }
@@ -411,5 +418,24 @@ mod tests {
         fs::write(file.path(), "data").unwrap();
         create_host_file(file.path()).unwrap();
         assert_eq!(fs::read_to_string(file.path()).unwrap(), "data");
+    }
+
+    #[tokio::test]
+    async fn teardown_keeps_the_directory_while_a_mount_may_appear() {
+        let root = tempfile::tempdir().unwrap();
+        let silent = |_| std::future::pending::<std::io::Result<http::Response<kube::client::Body>>>();
+        let client = kube::Client::new(tower::service_fn(silent), "n");
+        let node = keelson_client::informer(kube::Api::all(client.clone()), Default::default());
+        let objects = Arc::new(Objects::new(client.clone(), Arc::new(|_| {})));
+        let volumes = Volumes::new(root.path().into(), "node", &node, client, objects);
+        let dir = pod_dir(root.path(), "mounting");
+        fs::create_dir_all(&dir).unwrap();
+        let change = threads::Change::begin("mounting");
+        let refused = volumes.tear_down("mounting").await;
+        assert!(matches!(refused, Err(Error::StillChanging)), "{refused:?}");
+        assert!(dir.exists());
+        drop(change);
+        volumes.tear_down("mounting").await.unwrap();
+        assert!(!dir.exists());
     }
 }
