@@ -67,6 +67,10 @@ fn answer(method: &str, (name, version): (&str, &str)) -> (Option<Vec<u8>>, Code
             ..Default::default()
         }
         .encode_to_vec(),
+        "ListImages" => pb::ListImagesResponse {
+            images: vec![image("pulled"), image("known"), other_image()],
+        }
+        .encode_to_vec(),
         _ => return (None, Code::Unimplemented),
     };
     (Some(message), Code::Ok)
@@ -76,6 +80,14 @@ fn image(tag: &str) -> pb::Image {
     pb::Image {
         id: tag.into(),
         repo_tags: vec![format!("registry.test/app:{tag}")],
+        ..Default::default()
+    }
+}
+
+fn other_image() -> pb::Image {
+    pb::Image {
+        id: "other".into(),
+        repo_tags: vec!["registry.test/other:1".into()],
         ..Default::default()
     }
 }
@@ -237,6 +249,28 @@ async fn pull_that_a_restart_interrupted_protects_only_its_own_image() {
     wait_for_cleanup(&access).await;
     assert!(load().allows(&image("preloaded"), &[]));
     assert!(!load().allows(&image("pulled"), &[]));
+}
+
+#[tokio::test]
+async fn leftover_of_an_earlier_release_protects_only_the_present_images() {
+    let (dir, (cri, _calls)) = (tempfile::tempdir().unwrap(), start());
+    let path = dir.path().join("pulls.json");
+    let earlier = r#"{"images": {"known": ["*"]}, "pulling": {"registry.test/app": 2}, "incomplete": false}"#;
+    std::fs::write(&path, earlier).unwrap();
+    let load = || Access::load(path.clone(), PullVerification::ExemptPreloaded);
+    let access = Arc::new(load());
+    Intent::cancel_interrupted(&cri, &access);
+    wait_for_cleanup(&access).await;
+    let images = [
+        image("pulled"),
+        image("known"),
+        other_image(),
+        image("imported-later"),
+    ];
+    assert_eq!(
+        images.map(|image| load().allows(&image, &[])),
+        [false, true, true, true]
+    );
 }
 
 /// The cleanup holds the other reference until it is done.

@@ -124,6 +124,10 @@ Records { incomplete: true, ..Records::default() }
         records.pulling.iter().flat_map(each).collect()
     }
 
+    pub(super) fn has_record(&self, image_id: &str) -> bool {
+        self.records.lock().images.contains_key(image_id)
+    }
+
     /// Records a successful pull.
     pub fn record(&self, image_id: &str, proofs: &[String]) -> io::Result<()> {
         self.record_for("", image_id, proofs)

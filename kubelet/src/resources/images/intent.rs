@@ -40,10 +40,7 @@ impl Intent {
     /// Treats the pulls of an earlier process as cancelled. Call this before the first pull.
     pub(crate) fn cancel_interrupted(cri: &Cri, access: &Arc<Access>) {
         for image in access.unfinished() {
-            // The record of an earlier release does not say which image of the repository may have arrived.
-            if name::parse(&image).is_ok_and(|parsed| parsed.with_default_tag() == image) {
-                drop(Self::new(cri, access, image));
-            }
+            drop(Self::new(cri, access, image));
         }
     }
 
@@ -81,8 +78,28 @@ impl Pull {
 
     /// An image that has arrived after all gets a record without proofs, so every pod must pull it itself.
     async fn record_arrival(&self) -> Result<(), tonic::Status> {
+        if !name::parse(&self.image).is_ok_and(|parsed| parsed.with_default_tag() == self.image) {
+            return self.record_repository().await;
+        }
         if let Some(found) = self.cri.image_status(&self.image).await? {
             self.access.record(&found.id, &[])?;
+        }
+        Ok(())
+    }
+
+    /// Releases before 0.6.0 noted only the repository, so any of its images without a record may be the pulled one.
+    async fn record_repository(&self) -> Result<(), tonic::Status> {
+        let repository = name::repository(&self.image);
+        for found in self.cri.list_images().await? {
+            let mut names = found.repo_tags.iter().chain(&found.repo_digests);
+            if names.any(|own| name::repository(own) == repository) && !self.access.has_record(&found.id) {
+                self.access.record(&found.id, &[])?;
+                tracing::warn!(
+                    repository,
+                    id = found.id,
+                    "an image may stem from an unfinished private pull of an earlier release; each pod must pull it"
+                );
+            }
         }
         Ok(())
     }
