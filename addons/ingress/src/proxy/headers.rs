@@ -31,7 +31,7 @@ pub struct Origin {
     pub ip: IpAddr,
     pub https: bool,
     ip_text: HeaderValue,
-    via_trusted_proxy: bool,
+    pub(super) via_trusted_proxy: bool,
 }
 
 impl Origin {
@@ -218,6 +218,20 @@ fn is_forwarding_header(name: &str) -> bool {
     name.starts_with("x-forwarded-")
         || matches!(name, "forwarded" | "x-real-ip" | "x-scheme")
         || CERTIFICATE_HEADERS.contains(&name)
+}
+
+/// Removes all of a proxy's statements. Returns them without those about a certificate, whose CA a tenant can choose.
+pub(super) fn take_forwarded(headers: &mut HeaderMap) -> HeaderMap {
+    let mut taken = HeaderMap::new();
+    let names = headers.keys().filter(|name| is_forwarding_header(name.as_str()));
+    for name in Vec::from_iter(names.cloned()) {
+        if let Some(value) = headers.remove(&name)
+            && !CERTIFICATE_HEADERS.contains(&name.as_str())
+        {
+            taken.insert(name, value);
+        }
+    }
+    taken
 }
 
 /// Some backends merge a request's trailers into its headers.

@@ -34,6 +34,8 @@ pub struct Facts<'a> {
     /// Normalized.
     pub path: &'a [u8],
     pub client: IpAddr,
+    /// The request has passed another Gateway, and `client` is only that Gateway's node.
+    pub is_client_hidden: bool,
     pub https: bool,
 }
 

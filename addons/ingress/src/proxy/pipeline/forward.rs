@@ -76,13 +76,20 @@ impl Cleared<'_> {
             head.uri = uri;
         }
 
+        // The next Gateway may trust this node as a proxy, so a rule must not speak in its name.
+        let forwarded = upstream
+            .endpoints
+            .is_proxy
+            .then(|| headers::take_forwarded(&mut head.headers));
         headers::set_identity(&mut head.headers, &options.login, self.identity.as_deref());
         for filters in filters {
             headers::change_request(&mut head.headers, &filters.request_headers);
         }
         let may_retry = !upstream.endpoints.is_proxy || hops.is_zero();
         upstream.may_repeat &= may_retry;
-        if upstream.endpoints.is_proxy {
+        if let Some(forwarded) = forwarded {
+            headers::take_forwarded(&mut head.headers);
+            head.headers.extend(forwarded);
             hops.next()?.write(&mut head.headers);
         }
         let (host, mut mirrors, mut upgrade) = (changes.host.unwrap_or(authority), Vec::new(), None);

@@ -1,7 +1,7 @@
 //! Counts how often routes have sent a request on to the proxy itself, so that a loop of Gateways ends.
 //!
 //! The count is read before any header is removed, and written after every filter. A false count from a client only
-//! shortens the way of its own request.
+//! shortens the way of its own request, or has an address list refuse it.
 
 use http::{HeaderMap, HeaderName};
 

@@ -340,6 +340,7 @@ fn through_rule(
     head: &mut Parts,
     path: &[u8],
 ) -> Result<Upstream, Error> {
+    super::protect::require_known_client(rule, facts)?;
     let verdict = Verdict::by_address(rule.clone(), facts.client)?;
     if let Some(change) = rule
         .action

@@ -88,6 +88,7 @@ impl<'a> Matched<'a> {
         request.apply_options(&route.options);
         let (facts, options) = (request.facts(), &route.options);
         additions.hsts = options.hsts.header(facts.https);
+        require_known_client(&route, &facts)?;
         check_address(&route, facts.client)?;
         // A CA has no credentials.
         let is_solver = route.solves_challenge(facts.path);
@@ -124,6 +125,14 @@ impl<'a> Matched<'a> {
             verdict,
             needs_login,
         }))
+    }
+}
+
+/// After a hop, an address list would judge a node in the client's place.
+pub(super) fn require_known_client(route: &Route, facts: &Facts) -> Result<(), Error> {
+    match facts.is_client_hidden && route.options.has_address_list() {
+        true => Err(Error::Forbidden),
+        false => Ok(()),
     }
 }
 

@@ -18,6 +18,7 @@ use crate::routing::template::Facts;
 pub(in crate::proxy) struct Vouched<'a> {
     request: Normalized<'a>,
     client: IpAddr,
+    is_client_hidden: bool,
     https: bool,
 }
 
@@ -36,6 +37,7 @@ impl<'a> Normalized<'a> {
             all.insert(UPGRADE, protocol);
         }
         Ok(Vouched {
+            is_client_hidden: !self.hops.is_zero() && !origin.via_trusted_proxy,
             request: self,
             client: origin.ip,
             https: origin.https,
@@ -51,6 +53,7 @@ impl<'a> Vouched<'a> {
             host: &self.request.host,
             path: self.request.path(),
             client: self.client,
+            is_client_hidden: self.is_client_hidden,
             https: self.https,
         }
     }

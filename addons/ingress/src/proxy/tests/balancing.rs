@@ -161,6 +161,7 @@ fn canary_weight_is_a_share_of_the_total() {
         .as_ref()
         .unwrap();
     let facts = crate::routing::template::Facts {
+        is_client_hidden: false,
         head: &Request::new(()).into_parts().0,
         authority: &"a.test".parse().unwrap(),
         host: "a.test",

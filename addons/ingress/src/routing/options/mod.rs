@@ -480,6 +480,10 @@ impl Options {
             && !is_listed(&self.denied, client)
     }
 
+    pub(crate) fn has_address_list(&self) -> bool {
+        !self.allowed.is_empty() || !self.denied.is_empty()
+    }
+
     pub fn needs_login(&self, client: IpAddr) -> bool {
         self.login.is_set() && !(self.login.satisfies_any && is_listed(&self.allowed, client))
     }
