@@ -72,6 +72,19 @@ pub(super) fn plan(
     listed
 }
 
+/// Whether two versions of a Node can lead to different plans.
+pub(super) fn differ(old: &Node, new: &Node) -> bool {
+    let inputs = |node: &Node| {
+        let addresses = [false, true].map(|is_ipv6| address(node, is_ipv6));
+        (
+            is_healthy(node),
+            node.labels().contains_key(EXCLUDE_LABEL),
+            addresses,
+        )
+    };
+    inputs(old) != inputs(new)
+}
+
 /// Whether the node's best address of a family is only an internal one, and that address.
 fn address(node: &Node, is_ipv6: bool) -> Option<(bool, IpAddr)> {
     let annotation = node
@@ -142,6 +155,19 @@ mod tests {
         let public = json!({"annotations": {EXTERNAL_IP_ANNOTATION: "203.0.113.4"}});
         nodes.push(node("public", "True", &["10.0.0.4"], public));
         assert_eq!(listed("Cluster", &nodes, &[]), "[203.0.113.4, fd00::2]");
+    }
+
+    #[test]
+    fn ignores_changes_of_a_node_that_no_plan_reads() {
+        let old = node("n", "True", &["10.0.0.1"], json!({}));
+        for (ready, ip, metadata, expected) in [
+            ("True", "10.0.0.1", json!({"labels": {"zone": "a"}}), false),
+            ("False", "10.0.0.1", json!({}), true),
+            ("True", "10.0.0.2", json!({}), true),
+            ("True", "10.0.0.1", json!({"labels": {EXCLUDE_LABEL: ""}}), true),
+        ] {
+            assert_eq!(differ(&old, &node("n", ready, &[ip], metadata)), expected);
+        }
     }
 
     #[test]

@@ -26,11 +26,13 @@ use ports::{Offer, Refusal, ports_of};
 
 /// The namespace and name of the ingress's Service. Its proxy listens on the nodes itself.
 const INGRESS: &str = "keelson-ingress";
+/// The index of Services by their granted ports. Each of them is also listed under the index's name.
+const HOLDERS: &str = "node-address-ports";
 /// A Service whose addresses another implementation has removed is left alone for this long.
 const CONTESTED_PAUSE: Duration = Duration::from_secs(60);
 /// Nodes protect their ports by themselves, so their reports are not awaited for longer than this.
 const EVENTS_WAIT: Duration = Duration::from_secs(5);
-/// Changes within this time share one update of the Services.
+/// Changes within this time share one update of all Services.
 const UPDATE_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// No node writes a longer report.
 const REPORT_BYTES_MAX: usize = 8192;
@@ -46,6 +48,10 @@ pub(crate) struct AtNodes {
 
 pub(crate) fn is_ingress(service: &Service) -> bool {
     [&service.metadata.namespace, &service.metadata.name].map(Option::as_deref) == [Some(INGRESS); 2]
+}
+
+fn is_relevant(change: &keelson_client::Event<Node>) -> bool {
+    !matches!(change, keelson_client::Event::Modified { old, new } if !addresses::differ(old, new))
 }
 
 fn trim_event(event: &mut Event) {
@@ -68,9 +74,17 @@ impl AtNodes {
         let slices = watch_slices(informers);
         slices.synced().await;
         _ = tokio::time::timeout(EVENTS_WAIT, refusals.synced()).await;
+        let services = informers.get::<Service>();
+        services.add_index(HOLDERS, |service| {
+            let Some(grant) = Grant::of(service) else {
+                return Vec::new();
+            };
+            let ports = grant.ports.iter().map(Port::to_string);
+            ports.chain([HOLDERS.to_owned()]).collect()
+        });
         Self {
             allowed,
-            services: informers.get(),
+            services,
             nodes: informers.get(),
             slices,
             refusals,
@@ -78,32 +92,39 @@ impl AtNodes {
         }
     }
 
-    /// Calls `changed` whenever something other than a Service may have changed a plan. Never returns.
-    pub(crate) async fn follow(&self, changed: impl Fn()) {
+    /// Calls `changed` for each Service with a grant whose plan may have changed. Never returns.
+    pub(crate) async fn follow(&self, changed: impl Fn(Key)) {
         let (mut nodes, mut slices) = (self.nodes.subscribe(), self.slices.subscribe());
         let mut refusals = self.refusals.subscribe();
         let (mut is_due, mut earliest) = (false, tokio::time::Instant::now());
         loop {
             tokio::select! {
-                _ = nodes.recv() => is_due = true,
+                change = nodes.recv() => is_due |= is_relevant(&change),
                 _ = refusals.recv() => is_due = true,
-                change = slices.recv() => is_due |= self.is_relevant(change.object()),
+                change = slices.recv() => match self.service_of(change.object()) {
+                    Some(service) if is_ingress(&service) => is_due = true,
+                    Some(service) if Grant::recorded(&service).is_some() => changed(Key::of(&*service)),
+                    _ => {}
+                },
                 () = tokio::time::sleep_until(earliest), if is_due => {
-                    changed();
+                    for service in self.holders(None) {
+                        changed(Key::of(&*service));
+                    }
                     (is_due, earliest) = (false, tokio::time::Instant::now() + UPDATE_INTERVAL_MIN);
                 }
             }
         }
     }
 
-    fn is_relevant(&self, slice: &EndpointSlice) -> bool {
-        let owner = slice.namespace().zip(slice.labels().get(SERVICE_LABEL));
-        let service = owner.and_then(|(namespace, name)| self.services.get(&namespace, name));
-        service.is_some_and(|one| {
-            one.spec
-                .iter()
-                .any(|spec| spec.type_.as_deref() == Some("LoadBalancer"))
-        })
+    fn service_of(&self, slice: &EndpointSlice) -> Option<Arc<Service>> {
+        self.services
+            .get(&slice.namespace()?, slice.labels().get(SERVICE_LABEL)?)
+    }
+
+    /// The Services that have `port`, or any port.
+    fn holders(&self, port: Option<Port>) -> Vec<Arc<Service>> {
+        let value = port.map_or_else(|| HOLDERS.to_owned(), |port| port.to_string());
+        self.services.by_index(HOLDERS, &value)
     }
 
     /// Notes that another implementation has changed the Service's addresses.
@@ -111,8 +132,7 @@ impl AtNodes {
         self.contested.lock().insert(service.clone(), Instant::now());
     }
 
-    /// `rivals` are all Services that ask for ports of the nodes.
-    pub(crate) fn plan(&self, service: &Service, rivals: &[Arc<Service>]) -> Result<Grant, Refusal> {
+    pub(crate) fn plan(&self, service: &Service) -> Result<Grant, Refusal> {
         let key = Key::of(service);
         self.contested
             .lock()
@@ -124,7 +144,7 @@ impl AtNodes {
             allowed: &self.allowed,
             of_ingress: self.ingress_ports(),
         };
-        let ports = offer.plan(service, rivals)?;
+        let ports = offer.plan(service, |port| self.holders(port))?;
         let events = self
             .refusals
             .list_namespace(&service.namespace().unwrap_or_default());

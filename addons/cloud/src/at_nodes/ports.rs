@@ -1,6 +1,6 @@
 //! Decides which Service gets a port on the nodes. No I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -66,66 +66,46 @@ impl Offer<'_> {
         }
     }
 
-    fn wanted_by(&self, service: &Service) -> Result<BTreeSet<Port>, Refusal> {
-        ports_of(service).map(|port| self.check(port)).collect()
-    }
-
-    /// All ports of `service`, or none. A port stays with the Service that has it, and a free one goes to the oldest.
-    pub(super) fn plan(&self, service: &Service, rivals: &[Arc<Service>]) -> Result<BTreeSet<Port>, Refusal> {
-        let (own_key, wanted) = (Key::of(service), self.wanted_by(service)?);
-        let others = rivals
-            .iter()
-            .map(|rival| &**rival)
-            .filter(|rival| Key::of(*rival) != own_key);
-        let mut claims =
-            Vec::from_iter(others.filter_map(|rival| Some((rival, self.wanted_by(rival).ok()?))));
-        claims.push((service, wanted.clone()));
-        claims.sort_by_cached_key(|(one, _)| (one.creation_timestamp(), Key::of(*one)));
-        let mut owners = Owners::default();
-        for (one, ports) in &claims {
-            owners.take(one, Grant::of(one).unwrap_or_default().ports.intersection(ports));
-        }
-        for (one, ports) in claims.iter().take_while(|(one, _)| Key::of(*one) != own_key) {
-            if owners.admit(one, ports).is_ok() {
-                owners.take(one, ports.iter());
+    /// All ports of `service`, or none. A port stays with the Service that has it.
+    ///
+    /// `holders` gives the Services that have one port, or any. Those that only wait cost nothing here.
+    pub(super) fn plan(
+        &self,
+        service: &Service,
+        holders: impl Fn(Option<Port>) -> Vec<Arc<Service>>,
+    ) -> Result<BTreeSet<Port>, Refusal> {
+        let wanted = ports_of(service)
+            .map(|port| self.check(port))
+            .collect::<Result<BTreeSet<_>, _>>()?;
+        let (key, own) = (Key::of(service), Grant::of(service).unwrap_or_default().ports);
+        let others = |port: Option<Port>| {
+            let mut found = holders(port);
+            found.retain(|holder| Key::of(&**holder) != key);
+            found
+        };
+        let seniority = |one: &Service| (one.creation_timestamp(), Key::of(one));
+        for port in &wanted {
+            // A late cache can let two Services have a port. The older keeps it.
+            let wins = |other: &Arc<Service>| !own.contains(port) || seniority(other) < seniority(service);
+            if others(Some(*port)).iter().any(wins) {
+                return Err(Refusal::Taken(*port));
             }
         }
-        owners.admit(service, &wanted).map(|()| wanted)
-    }
-}
-
-#[derive(Default)]
-struct Owners {
-    by_port: BTreeMap<Port, Key>,
-    counts: BTreeMap<Option<String>, usize>,
-}
-
-impl Owners {
-    fn take<'a>(&mut self, service: &Service, ports: impl Iterator<Item = &'a Port>) {
-        for port in ports {
-            self.by_port.entry(*port).or_insert_with(|| {
-                *self.counts.entry(service.namespace()).or_default() += 1;
-                Key::of(service)
-            });
+        if wanted.is_subset(&own) {
+            return Ok(wanted);
         }
-    }
-
-    fn admit(&self, service: &Service, ports: &BTreeSet<Port>) -> Result<(), Refusal> {
-        let (key, mut new) = (Key::of(service), 0);
-        for port in ports {
-            match self.by_port.get(port) {
-                Some(owner) if *owner != key => return Err(Refusal::Taken(*port)),
-                Some(_) => {}
-                None => new += 1,
+        let (mut in_namespace, mut in_cluster) = (wanted.len(), wanted.len());
+        for other in others(None) {
+            let count = Grant::recorded(&other).unwrap_or_default().ports.len();
+            in_cluster += count;
+            if other.metadata.namespace == service.metadata.namespace {
+                in_namespace += count;
             }
         }
-        let in_namespace = self.counts.get(&service.namespace()).copied().unwrap_or(0);
-        let fits = in_namespace + new <= NAMESPACE_PORTS_MAX && self.by_port.len() + new <= CLUSTER_PORTS_MAX;
-        if new == 0 || fits {
-            Ok(())
-        } else {
-            Err(Refusal::TooMany)
+        if in_namespace > NAMESPACE_PORTS_MAX || in_cluster > CLUSTER_PORTS_MAX {
+            return Err(Refusal::TooMany);
         }
+        Ok(wanted)
     }
 }
 
@@ -153,9 +133,17 @@ mod tests {
             allowed: &[1..=100, 443..=9999],
             of_ingress: [tcp(443)].into(),
         };
+        let holders = |port: Option<Port>| {
+            let mut found = services.to_vec();
+            found.retain(|one| {
+                let held = Grant::of(one).unwrap().ports;
+                port.is_none_or(|port| held.contains(&port))
+            });
+            found
+        };
         services
             .each_ref()
-            .map(|service| offer.plan(service, services).err())
+            .map(|service| offer.plan(service, holders).err())
     }
 
     fn tcp(number: u16) -> Port {
@@ -173,17 +161,18 @@ mod tests {
             (443, Refusal::Ingress(tcp(443))),
             (200, Refusal::NotAllowed(tcp(200))),
         ] {
-            // The refused Service also gives up the port that it had.
-            let services = [service(2020, &[80, port], "80/TCP"), service(2021, &[80], "")];
-            assert_eq!(refusals(&services), [Some(expected), None]);
+            assert_eq!(
+                refusals(&[service(2020, &[80, port], "80/TCP")]),
+                [Some(expected)]
+            );
         }
     }
 
     #[test]
-    fn a_port_stays_with_its_holder_and_otherwise_goes_to_the_oldest() {
+    fn a_port_stays_with_its_oldest_holder() {
         let taken = || Some(Refusal::Taken(tcp(80)));
         for (older, younger, expected) in [
-            ("", "", [None, taken()]),
+            ("80/TCP", "", [None, taken()]),
             ("80/TCP", "80/TCP", [None, taken()]),
             ("81/TCP", "80/TCP", [taken(), None]),
         ] {
@@ -192,19 +181,33 @@ mod tests {
                 expected
             );
         }
-        let chain = [
-            service(2020, &[80], ""),
-            service(2021, &[80, 81], ""),
-            service(2022, &[81], ""),
-        ];
-        assert_eq!(refusals(&chain), [None, taken(), None]);
+    }
+
+    #[test]
+    fn looks_only_at_its_own_ports_unless_it_gains_one() {
+        let offer = Offer {
+            allowed: &[80..=81, 443..=444],
+            of_ingress: BTreeSet::new(),
+        };
+        let holder = service(2020, &[80], "80/TCP");
+        let holders = |port: Option<Port>| {
+            assert_eq!(port, Some(tcp(80)));
+            vec![holder.clone()]
+        };
+        assert_eq!(offer.plan(&holder, holders), Ok([tcp(80)].into()));
+        assert_eq!(
+            offer.plan(&service(2021, &[80], ""), holders),
+            Err(Refusal::Taken(tcp(80)))
+        );
     }
 
     #[test]
     fn limits_the_ports_of_a_namespace() {
+        let numbers = Vec::from_iter(1000..1100);
+        let granted = Vec::from_iter(numbers.iter().map(|number| tcp(*number).to_string()));
         let services = [
-            service(2020, &Vec::from_iter(1000..1100), ""),
-            service(2021, &[80], ""),
+            service(2021, &numbers, &granted.join(" ")),
+            service(2020, &[80], ""),
         ];
         assert_eq!(refusals(&services), [None, Some(Refusal::TooMany)]);
     }

@@ -76,12 +76,7 @@ pub async fn run<P: Provider>(context: Arc<Context<P>>, node_address_ports: Vec<
         let Some(at_nodes) = &controller.at_nodes else {
             return std::future::pending::<()>().await;
         };
-        let update = || {
-            for service in controller.rivals() {
-                queue.add(Key::of(service.as_ref()));
-            }
-        };
-        at_nodes.follow(update).await;
+        at_nodes.follow(|key| queue.add(key)).await;
     };
     tokio::select! {
         () = follow_nodes => {}
@@ -93,7 +88,7 @@ pub async fn run<P: Provider>(context: Arc<Context<P>>, node_address_ports: Vec<
 impl<P: Provider> Controller<P> {
     async fn sync(self: Arc<Self>, key: Key) -> Synced {
         let provider = &self.context.provider;
-        let mut again = None;
+        let (mut again, mut may_free) = (None, true);
         let write = match self.services.get_key(&key).as_deref() {
             Some(service)
                 if wants_load_balancer(service, P::LOAD_BALANCER_CLASS) && is_overwritten(service) =>
@@ -124,6 +119,7 @@ impl<P: Provider> Controller<P> {
                         Placement::AtNodes(grant) => {
                             // The nodes' refusals expire without an event.
                             again = Some(RETRY_INTERVAL);
+                            may_free = gives_up_ports(service, &grant);
                             serve_at_nodes(service, &grant, Timestamp::now())
                         }
                         Placement::Refused(why) if Grant::recorded(service).is_some() => {
@@ -143,20 +139,13 @@ impl<P: Provider> Controller<P> {
             .executor
             .execute(Plan::of(Vec::from_iter(write)))
             .await?;
-        // This change may have freed an address that they wait for.
-        self.failures
-            .lock()
-            .keys()
-            .for_each(|waiting| self.queue.add(waiting.clone()));
+        if may_free {
+            // They may have waited for this address or port.
+            for waiting in self.failures.lock().keys() {
+                self.queue.add(waiting.clone());
+            }
+        }
         Ok(again)
-    }
-
-    /// The Services that ask for ports of the nodes.
-    fn rivals(&self) -> Vec<Arc<Service>> {
-        let has_default = self.context.provider.has_default_addresses();
-        let mut services = self.services.list();
-        services.retain(|service| asks_for_nodes::<P>(service, has_default));
-        services
     }
 
     /// For a Service to which the provider gives no address, because of `failure`.
@@ -166,7 +155,7 @@ impl<P: Provider> Controller<P> {
             .at_nodes
             .as_ref()
             .filter(|_| asks)
-            .map(|at_nodes| at_nodes.plan(service, &self.rivals()))
+            .map(|at_nodes| at_nodes.plan(service))
         {
             Some(Ok(grant)) => Placement::AtNodes(grant),
             Some(Err(refusal)) => Placement::Refused(refusal.to_string()),
@@ -243,6 +232,10 @@ fn conditions_patch(service: &Service, wanted: Option<Value>) -> Value {
         .into_iter()
         .map(|type_| json!({"type": type_, "$patch": "delete"}));
     deletions.chain(wanted).collect()
+}
+
+fn gives_up_ports(service: &Service, new: &Grant) -> bool {
+    Grant::of(service).is_some_and(|old| !old.ports.is_subset(&new.ports))
 }
 
 fn serve_at_nodes(service: &Service, grant: &Grant, now: Timestamp) -> Option<Action> {
