@@ -4,37 +4,14 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Event, Node, Service};
+use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use keelson_rules::node_balancer::{Port, REFUSAL_INTERVAL};
 use kube::ResourceExt;
 
 use crate::objects::{EXCLUDE_LABEL, EXTERNAL_IP_ANNOTATION, is_healthy, node_ips};
 
 /// The addresses of one family in a status.
 const ADDRESSES_MAX: usize = 16;
-/// A node's refusal counts for this long, so that its next report can be late.
-const REFUSAL_LIFETIME_S: u64 = REFUSAL_INTERVAL.as_secs() + 120;
-
-/// The nodes that have lately reported that they do not serve one of `ports`.
-pub(super) fn refusing_nodes<'a>(
-    service: &Service,
-    ports: &BTreeSet<Port>,
-    events: &'a [Arc<Event>],
-    now: Timestamp,
-) -> BTreeSet<&'a str> {
-    let refusing = |event: &'a Arc<Event>| {
-        let age_s = now
-            .as_second()
-            .abs_diff(event.last_timestamp.as_ref()?.0.as_second());
-        let counts = event.involved_object.uid == service.metadata.uid
-            && age_s < REFUSAL_LIFETIME_S
-            && Port::all_in(event.message.as_deref()?).any(|port| ports.contains(&port));
-        event.source.as_ref()?.host.as_deref().filter(|_| counts)
-    };
-    events.iter().filter_map(refusing).collect()
-}
 
 /// For each family, the addresses of the best kind of node that can serve: external ones before internal ones, and
 /// then those of nodes without the excluding label, which kubeadm puts on every control node.
@@ -174,27 +151,5 @@ mod tests {
     fn limits_the_addresses() {
         let nodes = Vec::from_iter((1..99).map(|n| node("n", "True", &[&format!("10.0.0.{n}")], json!({}))));
         assert_eq!(listed("Cluster", &nodes, &[]).split(',').count(), ADDRESSES_MAX);
-    }
-
-    #[test]
-    fn counts_only_recent_refusals_of_current_ports() {
-        let event = |host: &str, uid: &str, port: u16, minute: u8| -> Arc<Event> {
-            let event = json!({"metadata": {}, "involvedObject": {"uid": uid}, "source": {"host": host},
-                "message": format!("Node {host} does not serve {port}/TCP (another Service uses it)"),
-                "lastTimestamp": format!("2026-01-01T00:{minute}:00Z")});
-            Arc::new(from_value(event).unwrap())
-        };
-        let events = [
-            event("a", "u", 80, 25),
-            event("b", "u", 80, 20),
-            event("c", "u", 81, 30),
-            event("d", "v", 80, 30),
-        ];
-        let service = from_value(json!({"metadata": {"uid": "u"}})).unwrap();
-        let now = "2026-01-01T00:30:00Z".parse().unwrap();
-        assert_eq!(
-            refusing_nodes(&service, &Port::all_in("80/TCP").collect(), &events, now),
-            BTreeSet::from(["a"])
-        );
     }
 }

@@ -5,24 +5,27 @@
 
 mod addresses;
 mod ports;
+mod reports;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::StreamExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use keelson_client::informer::informer_trimmed;
-use keelson_client::{Informer, Informers, Key};
+use keelson_client::{Informer, Informers, Key, WatchFailures};
 use keelson_rules::node_balancer::{Grant, Port, REFUSAL_REASON};
 use kube::runtime::watcher;
 use kube::{Api, ResourceExt};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use crate::objects::{SERVICE_LABEL, watch_slices};
 use ports::{Offer, Refusal, ports_of};
+use reports::Reports;
 
 /// The namespace and name of the ingress's Service. Its proxy listens on the nodes itself.
 const INGRESS: &str = "keelson-ingress";
@@ -34,15 +37,15 @@ const CONTESTED_PAUSE: Duration = Duration::from_secs(60);
 const EVENTS_WAIT: Duration = Duration::from_secs(5);
 /// Changes within this time share one update of all Services.
 const UPDATE_INTERVAL_MIN: Duration = Duration::from_millis(500);
-/// No node writes a longer report.
-const REPORT_BYTES_MAX: usize = 8192;
 
 pub(crate) struct AtNodes {
     allowed: Vec<RangeInclusive<u16>>,
     services: Informer<Service>,
     nodes: Informer<Node>,
     slices: Informer<EndpointSlice>,
-    refusals: Informer<Event>,
+    events: Api<Event>,
+    reports: Mutex<Reports>,
+    reports_listed: Notify,
     contested: Mutex<BTreeMap<Key, Instant>>,
 }
 
@@ -54,26 +57,11 @@ fn is_relevant(change: &keelson_client::Event<Node>) -> bool {
     !matches!(change, keelson_client::Event::Modified { old, new } if !addresses::differ(old, new))
 }
 
-fn trim_event(event: &mut Event) {
-    *event = Event {
-        metadata: std::mem::take(&mut event.metadata),
-        involved_object: std::mem::take(&mut event.involved_object),
-        source: event.source.take(),
-        last_timestamp: event.last_timestamp.take(),
-        message: event.message.take().filter(|text| text.len() <= REPORT_BYTES_MAX),
-        ..Event::default()
-    };
-    (event.metadata.annotations, event.metadata.labels) = (None, None);
-}
-
 impl AtNodes {
-    /// Starts the watches, and waits for them.
+    /// Waits for the cache of EndpointSlices.
     pub(crate) async fn start(informers: &Informers, allowed: Vec<RangeInclusive<u16>>) -> Self {
-        let config = watcher::Config::default().fields(&format!("reason={REFUSAL_REASON}"));
-        let refusals = informer_trimmed(Api::all(informers.client().clone()), config, trim_event);
         let slices = watch_slices(informers);
         slices.synced().await;
-        _ = tokio::time::timeout(EVENTS_WAIT, refusals.synced()).await;
         let services = informers.get::<Service>();
         services.add_index(HOLDERS, |service| {
             let Some(grant) = Grant::of(service) else {
@@ -87,20 +75,59 @@ impl AtNodes {
             services,
             nodes: informers.get(),
             slices,
-            refusals,
+            events: Api::all(informers.client().clone()),
+            reports: Mutex::default(),
+            reports_listed: Notify::new(),
             contested: Mutex::default(),
         }
     }
 
     /// Calls `changed` for each Service with a grant whose plan may have changed. Never returns.
     pub(crate) async fn follow(&self, changed: impl Fn(Key)) {
+        tokio::join!(self.follow_reports(&changed), self.follow_caches(&changed));
+    }
+
+    /// Waits until `follow` has read the nodes' earlier reports.
+    pub(crate) async fn await_reports(&self) {
+        _ = tokio::time::timeout(EVENTS_WAIT, self.reports_listed.notified()).await;
+    }
+
+    async fn follow_reports(&self, changed: &impl Fn(Key)) {
+        let config = watcher::Config::default().fields(&format!("reason={REFUSAL_REASON}"));
+        let mut events = keelson_client::watch(self.events.clone(), config);
+        let mut failures = WatchFailures::new("Event");
+        while let Some(next) = events.next().await {
+            match next {
+                Ok(watcher::Event::Init) => continue,
+                Ok(watcher::Event::InitDone) => self.reports_listed.notify_one(),
+                Ok(watcher::Event::InitApply(event) | watcher::Event::Apply(event)) => {
+                    if let Some(key) = self.record(&event) {
+                        changed(key);
+                    }
+                }
+                Ok(watcher::Event::Delete(_)) => {}
+                Err(error) => {
+                    failures.failed(&error).await;
+                    continue;
+                }
+            }
+            failures.succeeded();
+        }
+    }
+
+    fn record(&self, event: &Event) -> Option<Key> {
+        let is_node = |name: &str| self.nodes.get("", name).is_some();
+        self.reports
+            .lock()
+            .record(event, |key| self.services.get_key(key), is_node)
+    }
+
+    async fn follow_caches(&self, changed: &impl Fn(Key)) {
         let (mut nodes, mut slices) = (self.nodes.subscribe(), self.slices.subscribe());
-        let mut refusals = self.refusals.subscribe();
         let (mut is_due, mut earliest) = (false, tokio::time::Instant::now());
         loop {
             tokio::select! {
                 change = nodes.recv() => is_due |= is_relevant(&change),
-                _ = refusals.recv() => is_due = true,
                 change = slices.recv() => match self.service_of(change.object()) {
                     Some(service) if is_ingress(&service) => is_due = true,
                     Some(service) if Grant::recorded(&service).is_some() => changed(Key::of(&*service)),
@@ -145,10 +172,8 @@ impl AtNodes {
             of_ingress: self.ingress_ports(),
         };
         let ports = offer.plan(service, |port| self.holders(port))?;
-        let events = self
-            .refusals
-            .list_namespace(&service.namespace().unwrap_or_default());
-        let refusing = addresses::refusing_nodes(service, &ports, &events, Timestamp::now());
+        let mut reports = self.reports.lock();
+        let refusing = reports.refusing_nodes(service, &ports, Timestamp::now());
         let addresses = addresses::plan(service, &self.nodes.list(), &self.slices_of(&key), &refusing);
         Ok(Grant { ports, addresses })
     }

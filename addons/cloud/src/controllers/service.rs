@@ -78,9 +78,19 @@ pub async fn run<P: Provider>(context: Arc<Context<P>>, node_address_ports: Vec<
         };
         at_nodes.follow(|key| queue.add(key)).await;
     };
+    let work = async {
+        if let Some(at_nodes) = &controller.at_nodes {
+            at_nodes.await_reports().await;
+        }
+        context
+            .work("service", queue.clone(), Key::of::<Service>, |key| {
+                controller.clone().sync(key)
+            })
+            .await;
+    };
     tokio::select! {
         () = follow_nodes => {}
-        () = context.work("service", queue.clone(), Key::of::<Service>, |key| controller.clone().sync(key)) => {}
+        () = work => {}
         () = follow_configuration => {}
     }
 }
