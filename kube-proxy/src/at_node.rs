@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use keelson_rules::node_balancer::Port;
+use keelson_rules::node_balancer::{Port, SOURCE_RANGES_MAX};
 
 use crate::conntrack::{SharedFrontends, shared_frontends};
 use crate::host_ports::Holder;
@@ -177,6 +177,10 @@ fn source_rules(info: &ServiceInfo, family: Family) -> Option<Vec<Rule>> {
     if info.source_ranges.is_empty() {
         return Some(Vec::new());
     }
+    // The controller withdraws the grant of such a Service, but only after the nodes have seen it.
+    if info.source_ranges.len() > SOURCE_RANGES_MAX {
+        return None;
+    }
     let mut ranges = info.source_ranges.clone();
     ranges.retain(|range| Family::of(range.addr()) == family);
     (!ranges.is_empty()).then(|| vec![rule([Match::SaddrOutside(ranges)], Action::Return)])
@@ -290,7 +294,10 @@ mod tests {
     #[test]
     fn leaves_the_port_to_the_host_without_endpoints_or_clients() {
         let other_family = json!({"ports": [{"port": 80}], "loadBalancerSourceRanges": ["2001:db8::/32"]});
+        let ranges = vec!["198.51.100.0/24"; SOURCE_RANGES_MAX + 1];
+        let too_many = json!({"ports": [{"port": 80}], "loadBalancerSourceRanges": ranges});
         for (spec, endpoints) in [
+            (too_many, json!([{"addresses": ["10.244.1.2"]}])),
             (json!({"ports": [{"port": 80}]}), json!([])),
             (other_family, json!([{"addresses": ["10.244.1.2"]}])),
         ] {

@@ -18,6 +18,8 @@ pub const REFUSAL_REASON: &str = "PortInUse";
 pub const REFUSAL_INTERVAL: Duration = Duration::from_mins(5);
 /// The granted ports of one namespace.
 pub const NAMESPACE_PORTS_MAX: usize = 100;
+/// The `loadBalancerSourceRanges` of one Service, which every node loads in the transaction for all Services.
+pub const SOURCE_RANGES_MAX: usize = 1000;
 
 /// A TCP or UDP port, written as `80/TCP`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Service;
 use keelson_client::Key;
-use keelson_rules::node_balancer::{Grant, NAMESPACE_PORTS_MAX, Port};
+use keelson_rules::node_balancer::{Grant, NAMESPACE_PORTS_MAX, Port, SOURCE_RANGES_MAX};
 use kube::ResourceExt;
 
 /// The granted ports of all Services. A node compares each new connection to its addresses with all of them.
@@ -32,6 +32,8 @@ pub(crate) enum Refusal {
         "the nodes serve at most {NAMESPACE_PORTS_MAX} ports of a namespace, and {CLUSTER_PORTS_MAX} in all"
     )]
     TooMany,
+    #[error("the nodes serve no Service with more than {SOURCE_RANGES_MAX} loadBalancerSourceRanges")]
+    TooManyRanges,
     #[error(
         "another implementation changes status.loadBalancer; set --node-address-ports=none to leave Services to it"
     )]
@@ -74,6 +76,13 @@ impl Offer<'_> {
         service: &Service,
         holders: impl Fn(Option<Port>) -> Vec<Arc<Service>>,
     ) -> Result<BTreeSet<Port>, Refusal> {
+        let ranges = service
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.load_balancer_source_ranges.as_ref());
+        if ranges.is_some_and(|ranges| ranges.len() > SOURCE_RANGES_MAX) {
+            return Err(Refusal::TooManyRanges);
+        }
         let wanted = ports_of(service)
             .map(|port| self.check(port))
             .collect::<Result<BTreeSet<_>, _>>()?;
@@ -199,6 +208,19 @@ mod tests {
             offer.plan(&service(2021, &[80], ""), holders),
             Err(Refusal::Taken(tcp(80)))
         );
+    }
+
+    #[test]
+    fn limits_the_source_ranges() {
+        for (count, expected) in [
+            (SOURCE_RANGES_MAX, None),
+            (SOURCE_RANGES_MAX + 1, Some(Refusal::TooManyRanges)),
+        ] {
+            let mut one = Arc::unwrap_or_clone(service(2020, &[80], "80/TCP"));
+            one.spec.as_mut().unwrap().load_balancer_source_ranges =
+                Some(vec!["10.0.0.0/8".to_owned(); count]);
+            assert_eq!(refusals(&[Arc::new(one)]), [expected]);
+        }
     }
 
     #[test]
