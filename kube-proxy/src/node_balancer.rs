@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::at_node::{Ports, SOCKET_RULE, Served, plan_ports};
 use crate::host_ports::{Holder, HostPorts};
-use crate::limits::{HOST_SCAN_INTERVAL, NODE_ADDRESSES_MAX, SLOW_PASS_INTERVAL};
+use crate::limits::{HOST_SCAN_INTERVAL, NODE_ADDRESSES_MAX};
 use crate::model::{Entry, ServiceName};
 use crate::node_ports::NodePorts;
 use crate::render::TABLE;
@@ -21,7 +21,7 @@ use crate::service_rules::Context;
 pub(crate) struct NodeBalancer {
     granted: Ports,
     host: HostPorts,
-    /// When the host's ports are read next. That goes on without grants, to know the programs that restart later.
+    /// When the host's ports are read next, if there is a grant.
     pub scan_due: Instant,
     /// `None` until the first grant.
     checks_sockets: Option<bool>,
@@ -54,18 +54,17 @@ impl NodeBalancer {
         }
     }
 
+    fn is_scan_due(&self, now: Instant) -> bool {
+        self.is_used() && self.scan_due <= now
+    }
+
     /// Reads the host's ports. Returns whether a sync has to follow.
     pub(crate) fn scan(&mut self, reports: &mut Reports) -> bool {
         let (before, now) = (self.holders(), Instant::now());
         if let Err(error) = self.host.scan(now).context("cannot read the host's ports") {
             reports.log("host ports", &error);
         }
-        self.scan_due = now
-            + if self.is_used() {
-                HOST_SCAN_INTERVAL
-            } else {
-                SLOW_PASS_INTERVAL
-            };
+        self.scan_due = now + HOST_SCAN_INTERVAL;
         before != self.holders()
             || self
                 .reported
@@ -90,7 +89,7 @@ impl NodeBalancer {
         context: &Context,
         reports: &mut Reports,
     ) -> Result<Served> {
-        if self.scan_due <= Instant::now() {
+        if self.is_scan_due(Instant::now()) {
             self.scan(reports);
         }
         let mut addresses = Vec::new();
@@ -145,4 +144,22 @@ async fn probe_socket_rule() -> Result<()> {
     checked.map(drop).context(
         "without nft_socket, a new listener gets its port back from a Service only after some seconds",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_the_host_only_while_a_service_has_ports() {
+        let mut balancer = NodeBalancer::new(None);
+        let name = ServiceName {
+            namespace: "ns".to_owned(),
+            name: "web".to_owned(),
+        };
+        for (ports, expected) in [("", false), ("80/TCP", true), ("", false)] {
+            balancer.grant(&name, Port::all_in(ports).collect());
+            assert_eq!(balancer.is_scan_due(Instant::now()), expected);
+        }
+    }
 }

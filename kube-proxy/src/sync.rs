@@ -142,7 +142,9 @@ impl Proxy {
                     is_due = true;
                 }
                 () = addresses.changed(), if self.follows_interfaces() => is_due = true,
-                () = sleep_until(self.balancer.scan_due) => is_due |= self.balancer.scan(&mut reports),
+                () = sleep_until(self.balancer.scan_due), if self.balancer.is_used() => {
+                    is_due |= self.balancer.scan(&mut reports);
+                }
                 () = rules.changed() => {
                     slow_pass.rules_changed();
                     if self.has_lost_rules(&reports) {
