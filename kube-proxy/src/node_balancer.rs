@@ -19,6 +19,7 @@ use crate::reports::Reports;
 use crate::service_rules::Context;
 
 pub(crate) struct NodeBalancer {
+    addresses: NodePorts,
     granted: Ports,
     host: HostPorts,
     /// When the host's ports are read next, if there is a grant.
@@ -30,8 +31,9 @@ pub(crate) struct NodeBalancer {
 }
 
 impl NodeBalancer {
-    pub(crate) fn new(kubeconfig: Option<&Path>) -> Self {
+    pub(crate) fn new(addresses: NodePorts, kubeconfig: Option<&Path>) -> Self {
         Self {
+            addresses,
             granted: Ports::new(),
             host: HostPorts::load(kubeconfig, Instant::now()),
             scan_due: Instant::now(),
@@ -85,7 +87,6 @@ impl NodeBalancer {
         &mut self,
         model: &BTreeMap<ServiceName, Entry>,
         uids: &BTreeMap<ServiceName, String>,
-        node_ports: &NodePorts,
         context: &Context,
         reports: &mut Reports,
     ) -> Result<Served> {
@@ -94,7 +95,7 @@ impl NodeBalancer {
         }
         let mut addresses = Vec::new();
         if self.is_used() {
-            addresses = usable_addresses(node_ports.fetch_all()?, context);
+            addresses = usable_addresses(self.addresses.fetch(&context.node)?, context);
             if self.checks_sockets.is_none() {
                 let probed = probe_socket_rule().await;
                 let probed = probed.inspect_err(|error| reports.failure("CannotCheckHostSockets", error));
@@ -152,7 +153,7 @@ mod tests {
 
     #[test]
     fn reads_the_host_only_while_a_service_has_ports() {
-        let mut balancer = NodeBalancer::new(None);
+        let mut balancer = NodeBalancer::new(NodePorts::Primary(None), None);
         let name = ServiceName {
             namespace: "ns".to_owned(),
             name: "web".to_owned(),

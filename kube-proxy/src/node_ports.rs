@@ -20,9 +20,18 @@ pub enum NodePorts {
 impl NodePorts {
     /// The default depends on the requested mode, as upstream's does.
     pub fn new(flags: &Flags) -> Result<Self> {
+        Self::read(flags, flags.asks_for_other_mode())
+    }
+
+    /// For LoadBalancer Services, which need a server's public address unless the operator has chosen others.
+    pub(crate) fn all_by_default(flags: &Flags) -> Result<Self> {
+        Self::read(flags, true)
+    }
+
+    fn read(flags: &Flags, is_all_by_default: bool) -> Result<Self> {
         let listed = flags.nodeport_addresses.iter().map(|text| text.trim());
         let mut listed: Vec<&str> = listed.filter(|text| !text.is_empty()).collect();
-        if listed.is_empty() && flags.asks_for_other_mode() {
+        if listed.is_empty() && is_all_by_default {
             listed = vec!["0.0.0.0/0", "::/0"];
         }
         if listed.is_empty() || listed.contains(&"primary") {
@@ -49,21 +58,35 @@ impl NodePorts {
     pub fn fetch(&self, node: &NodeInfo) -> Result<Vec<IpAddr>> {
         match self {
             Self::Primary(bind_address) => Ok(primary_addresses(bind_address.iter().chain(&node.addresses))),
-            Self::Within(_) => self.fetch_all(),
+            Self::Within(ranges) => {
+                let all = host::addresses().context("cannot list the host's addresses")?;
+                let usable = |ip: &IpAddr| {
+                    let link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+                    !ip.is_loopback() && !link_local && ranges.iter().any(|range| range.contains(ip))
+                };
+                Ok(all.iter().map(|address| address.ip).filter(usable).collect())
+            }
         }
     }
+}
 
-    /// The addresses of all interfaces, unless ranges limit them.
-    pub(crate) fn fetch_all(&self) -> Result<Vec<IpAddr>> {
-        let all = host::addresses().context("cannot list the host's addresses")?;
-        let usable = |ip: &IpAddr| {
-            let link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
-            let is_selected = match self {
-                Self::Primary(_) => true,
-                Self::Within(ranges) => ranges.iter().any(|range| range.contains(ip)),
-            };
-            !ip.is_loopback() && !link_local && is_selected
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[test]
+    fn load_balancers_use_all_addresses_unless_the_flag_is_set() {
+        let ranges = |args: &[&str]| match NodePorts::all_by_default(&Flags::parse_from(args)).unwrap() {
+            NodePorts::Primary(_) => "primary".to_owned(),
+            NodePorts::Within(ranges) => format!("{ranges:?}"),
         };
-        Ok(all.iter().map(|address| address.ip).filter(usable).collect())
+        assert_eq!(ranges(&["kube-proxy"]), "[0.0.0.0/0, ::/0]");
+        assert_eq!(ranges(&["kube-proxy", "--nodeport-addresses=primary"]), "primary");
+        assert_eq!(
+            ranges(&["kube-proxy", "--nodeport-addresses=10.0.0.0/8"]),
+            "[10.0.0.0/8]"
+        );
     }
 }

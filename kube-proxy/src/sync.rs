@@ -89,7 +89,7 @@ impl Proxy {
         Ok(Self {
             node_ports: NodePorts::new(flags)?,
             node_port_ips: Vec::new(),
-            balancer: NodeBalancer::new(flags.kubeconfig.as_deref()),
+            balancer: NodeBalancer::new(NodePorts::all_by_default(flags)?, flags.kubeconfig.as_deref()),
             at_node: SharedFrontends::new(),
             context: Context {
                 node: NodeInfo {
@@ -236,7 +236,7 @@ impl Proxy {
         let omitted = Arc::new(Omitted::of(&self.model));
         let served = self
             .balancer
-            .update(&self.model, &self.uids, &self.node_ports, &self.context, reports)
+            .update(&self.model, &self.uids, &self.context, reports)
             .await?;
         self.write_rules(&omitted, &addresses, &served).await?;
         self.note_flows_at_node(&served);
