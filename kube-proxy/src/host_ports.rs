@@ -1,4 +1,4 @@
-//! Finds the ports that the host uses: its listeners, its pods' host ports, and those that ufw closes.
+//! Finds the ports that the host uses: its listeners, its pods' host ports, and those that its firewall closes.
 //!
 //! A port stays the host's for a while after its user is gone, so that no Service takes it during a restart. The ports
 //! that a Service waits for are also kept in a file, because kube-proxy may start before their users after a reboot.
@@ -18,6 +18,8 @@ use crate::limits::HOST_PORT_GRACE;
 
 /// In the directory of the kubeconfig.
 const FILE: &str = "kube-proxy-host-ports";
+/// In the same directory. kubeadm records there which of its firewall rules the operator has deleted or denied.
+const FIREWALL_FILE: &str = "keelson-firewall.json";
 /// The runtime keeps the arguments of each pod's CNI call here.
 const CNI_RESULTS: &str = "/var/lib/cni/results";
 /// Clients' UDP sockets get ports from here on.
@@ -34,7 +36,7 @@ pub(crate) enum Holder {
     Pod,
     #[error("another Service uses it")]
     Service,
-    #[error("a rule of ufw closes it or limits its clients")]
+    #[error("the host's firewall closes it or limits its clients")]
     Firewall,
     #[error("the host's ports cannot be read")]
     Unknown,
@@ -49,6 +51,8 @@ pub(crate) struct HostPorts {
     /// The pods' host ports, with the time of the directory that they were read from.
     of_pods: (Option<SystemTime>, BTreeSet<Port>),
     ufw_rules: String,
+    /// The traffic that `FIREWALL_FILE` lists as closed, such as `80/tcp from anywhere`.
+    closed: Vec<String>,
     file: Option<PathBuf>,
     saved: BTreeSet<Port>,
 }
@@ -90,7 +94,18 @@ impl HostPorts {
         reserved
             .or(self.used.get(&port).map(|(holder, _)| *holder))
             .or(self.listeners.is_none().then_some(Holder::Unknown))
-            .or(ufw_restricts(&self.ufw_rules, port).then_some(Holder::Firewall))
+            .or(self.is_firewalled(port).then_some(Holder::Firewall))
+    }
+
+    fn is_firewalled(&self, port: Port) -> bool {
+        let names_port = |traffic: &str| {
+            let (range, protocol) = traffic.split(' ').next()?.split_once('/')?;
+            Some(Port::new(port.number, protocol) == Some(port) && covers(range, port))
+        };
+        self.closed
+            .iter()
+            .any(|traffic| names_port(traffic) == Some(true))
+            || ufw_restricts(&self.ufw_rules, port)
     }
 
     pub(crate) fn scan(&mut self, now: Instant) -> io::Result<()> {
@@ -102,6 +117,7 @@ impl HostPorts {
             self.of_pods = (settled, read_pod_ports());
         }
         self.ufw_rules = read_ufw_rules();
+        self.closed = self.file.as_deref().and_then(read_closed).unwrap_or_default();
         let listeners = read_listeners().inspect_err(|_| self.listeners = None)?;
         self.observe(listeners, now);
         Ok(())
@@ -181,6 +197,19 @@ fn pod_ports(call: &Value) -> Vec<Port> {
     mappings.into_iter().flatten().filter_map(port).collect()
 }
 
+fn read_closed(beside: &Path) -> Option<Vec<String>> {
+    let bytes = fs::read(beside.with_file_name(FIREWALL_FILE)).ok()?;
+    let record = serde_json::from_slice::<Value>(&bytes).ok()?;
+    serde_json::from_value(record.get("closed")?.clone()).ok()
+}
+
+/// `range` is a port, or two with a colon or a dash between them.
+fn covers(range: &str, port: Port) -> bool {
+    let (first, last) = range.split_once([':', '-']).unwrap_or((range, range));
+    let bounds = first.parse::<u16>().ok().zip(last.parse::<u16>().ok());
+    bounds.is_some_and(|(first, last)| (first..=last).contains(&port.number))
+}
+
 /// Empty unless ufw is on.
 fn read_ufw_rules() -> String {
     let read = |name: &str| fs::read_to_string(Path::new("/etc/ufw").join(name)).unwrap_or_default();
@@ -194,11 +223,6 @@ fn read_ufw_rules() -> String {
 
 /// Whether the rules that name the port deny any client, or allow only some. Translated packets bypass those rules.
 fn ufw_restricts(rules: &str, port: Port) -> bool {
-    let covers = |range: &str| {
-        let (first, last) = range.split_once(':').unwrap_or((range, range));
-        let bounds = first.parse::<u16>().ok().zip(last.parse::<u16>().ok());
-        bounds.is_some_and(|(first, last)| (first..=last).contains(&port.number))
-    };
     let (mut is_named, mut is_open) = (false, false);
     for rule in rules.lines() {
         let words = Vec::from_iter(
@@ -211,7 +235,7 @@ fn ufw_restricts(rules: &str, port: Port) -> bool {
         let applies = !action.starts_with("route:")
             && direction.starts_with("in")
             && (protocol == "any" || Port::new(port.number, protocol) == Some(port))
-            && ports.split(',').any(covers);
+            && ports.split(',').any(|range| covers(range, port));
         if applies && (action.starts_with("deny") || action.starts_with("reject")) {
             return true;
         }
@@ -296,6 +320,28 @@ mod tests {
         assert_eq!(
             [wanted, other, free].map(|port| host.holder(port)),
             [Some(Holder::Listener), None, None]
+        );
+    }
+
+    #[test]
+    fn keeps_a_port_closed_whose_rule_the_operator_has_deleted() {
+        let directory = tempfile::tempdir().unwrap();
+        let closed = [
+            "80/tcp from anywhere",
+            "8000-8009/udp from anywhere",
+            "forwarding to 10.244.0.0/16",
+        ];
+        fs::write(
+            directory.path().join(FIREWALL_FILE),
+            json!({"closed": closed}).to_string(),
+        )
+        .unwrap();
+        let mut host = HostPorts::load(Some(&directory.path().join("kube-proxy.conf")), Instant::now());
+        host.scan(Instant::now()).unwrap();
+        host.ufw_rules.clear();
+        assert_eq!(
+            ["80/TCP", "8005/UDP", "80/UDP", "443/TCP"].map(|text| host.is_firewalled(port(text))),
+            [true, true, false, false]
         );
     }
 
