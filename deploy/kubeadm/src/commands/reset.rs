@@ -240,6 +240,7 @@ fn remove_configuration(host: &impl ResetHost, layout: &Layout, kubeconfigs: &[&
     let servers = (!host.exists(&kept::path(layout))).then(|| layout.api_servers());
     let others = [
         layout.proxy_config(),
+        layout.conf_dir().join("kube-proxy-host-ports"),
         layout.rollback(),
         crate::model::local_settings::path(layout),
         layout.record(),
