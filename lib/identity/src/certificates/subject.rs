@@ -40,6 +40,15 @@ pub struct Subject {
 }
 
 impl Subject {
+    /// A user in these groups.
+    pub fn new(common_name: &str, organizations: &[String]) -> Self {
+        let groups = organizations.iter().map(|name| (ORGANIZATION, name.clone()));
+        Self {
+            attributes: groups.chain([(COMMON_NAME, common_name.to_owned())]).collect(),
+            uid: String::new(),
+        }
+    }
+
     /// Reads the subject of a DER certificate. The caller verifies the certificate.
     ///
     /// # Errors

@@ -10,10 +10,10 @@ use std::time::{Duration, SystemTime};
 use anyhow::Context;
 use jiff::Timestamp;
 use keelson_base::tls::{parse_key, render_key};
-use keelson_identity::certificates::renewal;
+use keelson_identity::certificates::{self, renewal};
 use keelson_machinery::time::WideTime;
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose as Usage, IsCa, Issuer, KeyPair,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose as Usage, IsCa, KeyPair,
     KeyUsagePurpose, PublicKeyData, RsaKeySize, SanType,
 };
 
@@ -334,17 +334,16 @@ pub fn issue(dir: &Path, leaf: &Leaf, policy: Policy) -> anyhow::Result<Issued> 
 /// Certifies an existing key.
 pub fn sign(dir: &Path, leaf: &Leaf, key: &impl PublicKeyData, policy: Policy) -> anyhow::Result<String> {
     let ca = dir.join(format!("{}.crt", leaf.ca));
-    let issuer = Issuer::from_ca_cert_pem(&read(&ca)?, read_key(dir, leaf.ca)?)
-        .with_context(|| format!("parse {}", ca.display()))?;
+    let (ca_pem, ca_key) = (read(&ca)?, read_key(dir, leaf.ca)?);
     let mut params = leaf_params(leaf)?;
+    params.is_ca = IsCa::ExplicitNoCa;
     params.use_authority_key_identifier_extension = true;
     // The default serial number is a hash of the key, which a renewal may keep.
     params.serial_number = Some(rand::random::<u64>().into());
     validity(&mut params, policy.leaf);
-    Ok(params
-        .signed_by(key, &issuer)
-        .with_context(|| format!("sign {}", leaf.file))?
-        .pem())
+    let subject = certificates::Subject::new(&leaf.subject.common_name, &leaf.subject.organizations);
+    certificates::issue(&params, &subject, key, &ca_pem, &ca_key)
+        .with_context(|| format!("sign {} with {}", leaf.file, ca.display()))
 }
 
 /// Reads `FILE.key`.
@@ -356,27 +355,29 @@ pub fn read_key(dir: &Path, file: &str) -> anyhow::Result<KeyPair> {
 /// Generates a signing request and its private key, both PEM.
 pub fn signing_request(leaf: &Leaf, policy: Policy) -> anyhow::Result<(String, String)> {
     let pair = policy.key()?;
-    Ok((
-        leaf_params(leaf)?.serialize_request(&pair)?.pem()?,
-        render_key(&pair),
-    ))
+    let mut params = leaf_params(leaf)?;
+    params.distinguished_name = requested_name(&leaf.subject)?;
+    Ok((params.serialize_request(&pair)?.pem()?, render_key(&pair)))
 }
 
-fn leaf_params(leaf: &Leaf) -> anyhow::Result<CertificateParams> {
-    let mut params = CertificateParams::default();
-    params.distinguished_name = rcgen::DistinguishedName::new();
+fn requested_name(subject: &Subject) -> anyhow::Result<rcgen::DistinguishedName> {
+    let mut name = rcgen::DistinguishedName::new();
     // rcgen keeps one value per `DnType`, so a second organization is named by its OID.
     let types = [DnType::OrganizationName, DnType::CustomDnType(vec![2, 5, 4, 10])];
     anyhow::ensure!(
-        leaf.subject.organizations.len() <= types.len(),
-        "at most two organizations are supported"
+        subject.organizations.len() <= types.len(),
+        "a signing request can have at most two organizations"
     );
-    for (kind, organization) in types.into_iter().zip(&leaf.subject.organizations) {
-        params.distinguished_name.push(kind, organization.as_str());
+    for (kind, organization) in types.into_iter().zip(&subject.organizations) {
+        name.push(kind, organization.as_str());
     }
-    params
-        .distinguished_name
-        .push(DnType::CommonName, leaf.subject.common_name.as_str());
+    name.push(DnType::CommonName, subject.common_name.as_str());
+    Ok(name)
+}
+
+/// The alternative names and usages.
+fn leaf_params(leaf: &Leaf) -> anyhow::Result<CertificateParams> {
+    let mut params = CertificateParams::default();
     for san in &leaf.sans {
         let name = match san.parse::<IpAddr>() {
             Ok(address) => SanType::IpAddress(address),
@@ -456,7 +457,7 @@ mod tests {
             assert_eq!(fs::metadata(key).unwrap().permissions().mode() & 0o777, 0o600);
             let text = fs::read(dir.path().join(format!("{}.crt", leaf.file))).unwrap();
             let der = pem::parse(text).unwrap();
-            let subject = keelson_identity::certificates::Subject::of_certificate(der.contents()).unwrap();
+            let subject = certificates::Subject::of_certificate(der.contents()).unwrap();
             assert_eq!(subject.common_name(), leaf.subject.common_name);
         }
     }
