@@ -14,6 +14,7 @@ use crate::certificates::kubeconfig::{self, Target};
 use crate::certificates::pki::{self, Leaf, Policy, Subject};
 use crate::host::{access, certs};
 use crate::io::{files, yaml};
+use crate::model::cluster::Cluster;
 use crate::model::configuration;
 use crate::model::settings::Settings;
 
@@ -52,7 +53,7 @@ pub enum CertsCommand {
 pub struct Location {
     #[command(flatten)]
     paths: LayoutArgs,
-    /// A kubeadm configuration file, of which only certificatesDir is used.
+    /// A kubeadm configuration file, for certificatesDir. A node's own key type and validity override the file's.
     #[arg(long)]
     config: Option<PathBuf>,
     /// No effect: the node's own files are used.
@@ -61,11 +62,16 @@ pub struct Location {
 }
 
 impl Location {
-    fn paths(self) -> anyhow::Result<LayoutArgs> {
+    /// The paths, and the key type and lifetimes that the configuration file asks for.
+    fn read(self) -> anyhow::Result<(LayoutArgs, Policy)> {
         warn_without_effect(&[("kubeconfig", self.kubeconfig.is_some())]);
         let (mut paths, file) = (self.paths, configuration::read(self.config.as_deref())?);
-        paths.cert_dir = paths.cert_dir.or(file.cluster.certificates_dir);
-        Ok(paths)
+        paths.cert_dir = paths.cert_dir.or_else(|| file.cluster.certificates_dir.clone());
+        let cluster = Cluster {
+            config: file.cluster,
+            ..Cluster::default()
+        };
+        Ok((paths, Policy::of(&cluster)))
     }
 }
 
@@ -92,7 +98,7 @@ impl Source {
 pub async fn run(command: CertsCommand) -> anyhow::Result<()> {
     match command {
         CertsCommand::CheckExpiration { location, format } => {
-            let (layout, now) = (location.paths()?.layout(), jiff::Timestamp::now());
+            let (layout, now) = (location.read()?.0.layout(), jiff::Timestamp::now());
             match format.chosen() {
                 Output::Text => print!("{}", certs::render_expiration(&layout, now)?),
                 Output::Json => println!("{:#}", certs::describe_expiration(&layout, now)?),
@@ -100,9 +106,9 @@ pub async fn run(command: CertsCommand) -> anyhow::Result<()> {
             }
         }
         CertsCommand::Renew { name, location } => {
-            let paths = location.paths()?;
+            let (paths, fallback) = location.read()?;
             let had_group = !certs::overprivileged(&paths.layout()).is_empty();
-            let renewed = certs::renew(&paths.layout(), &name);
+            let renewed = certs::renew_with(&paths.layout(), &name, fallback);
             if let Ok(Some(settings)) = paths.existing() {
                 access::refresh(&access::installed_units(&settings)?)?;
             }
@@ -167,7 +173,7 @@ pub enum KubeconfigCommand {
         /// The user's name.
         #[arg(long)]
         client_name: String,
-        /// The user's groups, at most two.
+        /// The user's groups.
         #[arg(long, value_delimiter = ',')]
         org: Vec<String>,
         /// Use this token instead of a client certificate.

@@ -427,6 +427,11 @@ fn end(pem: &str, now: Timestamp) -> anyhow::Result<[String; 2]> {
 
 /// Renews one certificate, or `all`.
 pub fn renew(layout: &Layout, name: &str) -> anyhow::Result<()> {
+    renew_with(layout, name, Policy::default())
+}
+
+/// As [`renew`]. `fallback` applies on a machine without a node's settings, such as one that only holds the CAs.
+pub fn renew_with(layout: &Layout, name: &str, fallback: Policy) -> anyhow::Result<()> {
     if CAS.iter().any(|(file, _)| ca_name(file) == name) {
         bail!(
             "{name} is a CA: a new CA needs every certificate and kubeconfig replaced; use 'kubeadm certs rotate-ca'"
@@ -438,8 +443,7 @@ pub fn renew(layout: &Layout, name: &str) -> anyhow::Result<()> {
              certificates'"
         );
     }
-    let policy =
-        Settings::load(layout)?.map_or_else(Policy::default, |settings| Policy::of(&settings.cluster));
+    let policy = Settings::load(layout)?.map_or(fallback, |settings| Policy::of(&settings.cluster));
     let _lock = lock(layout)?;
     let mut found = false;
     for entry in entries(layout)
