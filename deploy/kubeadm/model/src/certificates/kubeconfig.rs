@@ -169,7 +169,7 @@ impl Target {
     pub fn render(&self, user: &str, credentials: &Value) -> String {
         let context = format!("{user}@{}", self.name);
         yaml::render(&json!({
-            "apiVersion": "v1", "kind": "Config", "preferences": {}, "current-context": context,
+            "apiVersion": "v1", "kind": "Config", "current-context": context,
             "clusters": [{"name": self.name, "cluster": cluster(&self.server, &self.ca_pem)}],
             "contexts": [{"name": context, "context": {"cluster": self.name, "user": user}}],
             "users": [{"name": user, "user": credentials}],
@@ -185,7 +185,11 @@ pub fn cluster_only(server: &str, ca_pem: &str) -> String {
     }))
 }
 
+/// An external CA's certificate may not be there yet.
 fn cluster(server: &str, ca_pem: &str) -> Value {
+    if ca_pem.is_empty() {
+        return json!({"server": server});
+    }
     json!({"certificate-authority-data": STANDARD.encode(ca_pem), "server": server})
 }
 
