@@ -19,6 +19,7 @@
 #   fetch.sh prometheus-full  Prometheus with every discovery, from conda-forge -> target/reference/prometheus-full/bin
 #   fetch.sh postgresql   PostgreSQL of Debian 12                      -> target/reference/postgresql/usr/lib/postgresql/15/bin
 #   fetch.sh programs     Ansible, Patroni and Dask's operator, by pip -> target/reference/programs/bin
+#   fetch.sh spark        Spark with the client fabric8, by pip        -> target/reference/spark/bin
 #   fetch.sh age          age of Debian 12                             -> target/reference/age/usr/bin
 #   fetch.sh mdbook       mdBook from conda-forge                      -> target/reference/mdbook/bin
 #   fetch.sh actionlint   actionlint from conda-forge                  -> target/reference/actionlint/bin
@@ -54,7 +55,29 @@ fetch_etcd() {
     mv "$work/etcd" "$out/"
 }
 
+# PySpark's source archive has Spark's scripts and libraries. Its Python package is not needed.
+fetch_spark() {
+    local pins=$root/tests/harness/reference/spark.lock
+    ! cmp -s "$pins" "$out/spark/spark.lock" || return 0
+    mkdir -p "$out"
+    work=$(mktemp -d "$out/spark.XXXXXX")
+    trap 'rm -rf "$work"' EXIT
+    python3 -m venv "$work/venv"
+    "$work/venv/bin/pip" download --quiet --disable-pip-version-check --no-cache-dir --use-pep517 --no-deps \
+        --requirement "$pins" --dest "$work"
+    mkdir "$work/spark"
+    tar -xzf "$work"/pyspark-*.tar.gz -C "$work/spark" --no-same-owner --strip-components=2 --wildcards '*/deps/'{bin,jars}
+    cp "$pins" "$work/spark/"
+    rm -rf "$out/spark"
+    mv "$work/spark" "$out/"
+}
+
 case $name in
+    spark)
+        fetch_spark >&2
+        printf '%s\n' "$out/$name/bin"
+        exit
+        ;;
     gateway-api | fixtures) exec "$root/tests/harness/reference/spec.sh" "$name" "$out/$name" ;;
     kubernetes) exec "$root/tests/harness/reference/conda.sh" "$out/kubernetes" ;;
     opensearch)

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # A cluster made by an earlier release: a failed upgrade rolls back; a good one, and growing to three control nodes,
 # restart no container. The upgraded cluster passes the isolation tests and benchmarks, for which OpenSearch is installed as in
-# tests/bench/tenants.sh. Then certificates that last minutes are renewed under load, and backups are pruned.
+# tests/bench/tenants.sh, and Spark runs with its admin.conf.
+# Then certificates that last minutes are renewed under load, and backups are pruned.
 # Last, a new cluster and restores of the old and the upgraded one must have the upgraded cluster's objects.
 #   upgrade.sh OLD_BIN_DIR [BIN_DIR]      new programs, bench and false-worker from BIN_DIR (default target/release)
 old=${1:?usage: upgrade.sh OLD_BIN_DIR [BIN_DIR]}
@@ -44,10 +45,13 @@ make_old_cluster() {
     deploy_application
     all_containers > "$work/containers"
     openssl x509 -in "$kubelet_client" -noout -pubkey > "$work/old-kubelet-client.pub"
+    admin_public_key > "$work/old-admin.pub"
     is_from_first_release || until_true 180 "the old cluster is healthy" machine u1 /usr/local/bin/old/kubeadm status
     is_from_first_release || quietly machine u1 /usr/local/bin/old/kubeadm backup /root/old.tar
 }
 
+admin_key() { sed -n 's/.*client-key-data: //p' "$work/u1/etc/kubernetes/admin.conf" | base64 -d; }
+admin_public_key() { admin_key | openssl pkey -pubout; }
 all_containers() { containers u1 && containers worker; }
 units() { cat "$work"/u1/etc/systemd/system/{k,cluster}*.service; }
 
@@ -139,6 +143,12 @@ upgraded_cluster_works() {
     quietly machine u1 kubeadm backup /root/upgraded.tar
 }
 
+java_clients_work() {
+    local import=(nsenter --target "$(machine_leader worker)" --mount --pid --root --wd ctr -n k8s.io images import -)
+    equals "$(< "$work/old-admin.pub")" admin_public_key
+    outside "$here/../java/check.sh" worker "${import[*]}" "$work/u1/etc/kubernetes/admin.conf"
+}
+
 # Without what differs between any two clusters.
 our_objects() {
     k get -A -o json "$(printf %s, {cluster,}role{s,bindings} validatingadmissionpolic{ies,ybindings} \
@@ -220,6 +230,6 @@ certificates_renew_under_load() {
     until_true 10 "two scheduled backups are kept" equals 2 scheduled_backups
 }
 
-run_steps make_old_cluster failed_upgrade_rolls_back nodes_are_upgraded upgraded_cluster_works \
+run_steps make_old_cluster failed_upgrade_rolls_back nodes_are_upgraded upgraded_cluster_works java_clients_work \
     rights_match_the_manual false_worker_harms_nobody full_ports_answer tenant_gets_only_its_share \
     cluster_grows certificates_renew_under_load objects_are_the_same_on_every_path
