@@ -13,10 +13,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use keelson_client::{Informer, Key};
 use keelson_controller::runtime::WorkError;
 use keelson_controller::{Action, Plan, Queue};
-use keelson_identity::certificates::SigningRequest;
+use keelson_identity::certificates::{IssueError, SigningRequest};
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose};
+use sha2::{Digest, Sha256};
 
-use super::issue::IssueError;
 use super::{
     APISERVER_CLIENT, KUBELET_CLIENT, KUBELET_SERVING, LEGACY_UNKNOWN, Request, condition, is_issued,
 };
@@ -202,6 +202,9 @@ fn sign(
     let time = time::OffsetDateTime::from_unix_timestamp;
     let mut params = CertificateParams::default();
     (params.not_before, params.not_after) = (time(start)?, time(end)?);
+    // The default serial number is a hash of the key, which a client may use in several requests.
+    let origin = format!("{} {now}", csr.metadata.uid.as_deref().unwrap_or_default());
+    params.serial_number = Some(Sha256::digest(origin)[..16].to_vec().into());
     params.is_ca = IsCa::ExplicitNoCa;
     params.use_authority_key_identifier_extension = true;
     let usages = csr.spec.usages.as_deref().unwrap_or_default();
@@ -308,6 +311,18 @@ mod tests {
         assert_eq!(cert.validity().not_after.timestamp(), 1_800_000_000 + 3600);
         assert!(cert.extended_key_usage().unwrap().unwrap().value.client_auth);
         assert!(!cert.is_ca());
+    }
+
+    #[test]
+    fn requests_with_one_key_get_different_serial_numbers() {
+        let mut asked = csr("system:node:n1", &[], &["digital signature", "client auth"], None);
+        let [first, second] = ["first", "second"].map(|uid| {
+            asked.metadata.uid = Some(uid.to_owned());
+            let block = pem::parse(result(&asked).status.unwrap().certificate.unwrap().0).unwrap();
+            let (_, cert) = x509_parser::parse_x509_certificate(block.contents()).unwrap();
+            cert.raw_serial().to_vec()
+        });
+        assert_ne!(first, second);
     }
 
     #[test]
