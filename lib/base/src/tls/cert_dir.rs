@@ -35,12 +35,15 @@ pub fn certificate_in(dir: &Path, name: &str, hosts: Vec<String>) -> io::Result<
 fn sign(name: &str, hosts: Vec<String>, key_pem: &str) -> Result<String, rcgen::Error> {
     let mut ca = CertificateParams::default();
     ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    // Strict verifiers, such as Python's since 3.13, require this and the leaf's authority key identifier.
+    ca.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign];
     ca.distinguished_name
         .push(DnType::CommonName, format!("{name}-ca"));
     let ca_key = KeyPair::generate()?;
     let ca_pem = ca.self_signed(&ca_key)?.pem();
     let mut leaf = CertificateParams::new(hosts)?;
     leaf.distinguished_name.push(DnType::CommonName, name);
+    leaf.use_authority_key_identifier_extension = true;
     leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     Ok(leaf
         .signed_by(&parse_key(key_pem)?, &Issuer::new(ca, ca_key))?
