@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Checks the format and lints of the Python files here, in tests/system/extremes and in deploy/envtest, and the types of those that are not tests.
+# Checks the format and lints of the Python files here and in the directories below, and the types of those that are not tests.
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 bin=$("$here/install.sh")
-for dir in "$here" "$here/../../system/extremes" "$here/../../../deploy/envtest"; do
+for dir in "$here" "$here"/../../{system/{extremes,machines},scenarios/websockets} "$here/../../../deploy/envtest"; do
     cd "$dir"
     "$bin/ruff" format --no-cache --config "$here/pyproject.toml" --check .
     "$bin/ruff" check --no-cache --config "$here/pyproject.toml" .
