@@ -143,7 +143,7 @@ wait
 prepare_tests &
 compiling=$!
 in_turn kubelet two-machines down &
-in_turn controllers envtest addons first-steps manual dashboard &
+in_turn controllers envtest kubeadm-files addons first-steps manual dashboard &
 in_turn reference-pages scenarios nginx gateway
 wait $compiling || { wait && exit 1; }
 wait
