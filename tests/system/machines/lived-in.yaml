@@ -21,4 +21,5 @@ spec:
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
       terminationGracePeriodSeconds: 1
-      containers: [{name: main, image: "keelson.local/web:1", command: [sleep, 1d]}]
+      # A container that ignores SIGTERM would delay its machine's shutdown.
+      containers: [{name: main, image: "keelson.local/web:1", command: [sh, -c, "trap exit TERM; sleep 1d & wait"]}]
