@@ -26,6 +26,8 @@ host_network_pods_resolve_services() {
     for name in one two; do
         until_true 60 "a pod on the network of machine $name resolves a Service" \
             equals "$address" addresses_of web $name host-client
+        # Masquerading gives such a query the public address if that is on the first interface, which here it is not.
+        equals "$address" machine $name dig +short -b "${public[$name]}" "@10.98.7.${public[$name]##*.}" web.default.svc.cluster.local
     done
 }
 
