@@ -6,6 +6,28 @@ use tokio::sync::{mpsc, watch};
 use super::*;
 
 #[test]
+fn resource_keeps_its_watch_while_its_crd_terminates() {
+    let discover = |verbs: &str| {
+        let resource = Resource {
+            group: "example.test".to_owned(),
+            version: "v1".to_owned(),
+            plural: "things".to_owned(),
+            kind: "Thing".to_owned(),
+            namespaced: true,
+            verbs: verbs.split(' ').map(str::to_owned).collect(),
+        };
+        let found = crate::discovery::Found {
+            resources: vec![resource],
+            failed: Vec::new(),
+        };
+        watches::next_resources(&[], found)
+    };
+    let established = discover("delete get list patch create update watch");
+    assert_eq!(established, discover("delete get list watch"));
+    assert_ne!(established, discover("get list watch"));
+}
+
+#[test]
 fn owner_is_looked_up_in_the_served_version() {
     let served = Resource {
         group: "example.com".into(),

@@ -28,6 +28,8 @@ use crate::limits::DISCOVERY_PERIOD;
 const FIRST_LISTS_WAIT: Duration = Duration::from_secs(30);
 /// The delay between a change of the served resources and the next discovery, which the server updates asynchronously.
 const DISCOVERY_DELAY: Duration = Duration::from_secs(1);
+/// A resource is watched if it has these verbs.
+const WATCHED_VERBS: [&str; 3] = ["delete", "list", "watch"];
 
 type Running = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -127,7 +129,13 @@ async fn wait_for_next_discovery(changes: &mut mpsc::Receiver<()>) {
 }
 
 /// Keeps the resources of groups that fail discovery: their objects still exist, and must be orphaned or waited for.
-fn next_resources(before: &[Arc<Resource>], found: Found) -> Vec<Arc<Resource>> {
+pub(super) fn next_resources(before: &[Arc<Resource>], mut found: Found) -> Vec<Arc<Resource>> {
+    // A terminating CRD loses its other verbs. A new watch at that moment would miss the deletions of its objects.
+    for resource in &mut found.resources {
+        resource
+            .verbs
+            .retain(|verb| WATCHED_VERBS.contains(&verb.as_str()));
+    }
     let mut resources = Vec::from_iter(found.resources.into_iter().map(Arc::new));
     for resource in before {
         if found.failed.contains(&resource.api_version()) && !has_kind(&resources, resource) {
@@ -155,7 +163,7 @@ fn forget_removed_kinds(collector: &Collector, before: &[Arc<Resource>], resourc
 
 fn is_watched(resource: &Resource) -> bool {
     let ignored = resource.plural == "events" && matches!(resource.group.as_str(), "" | "events.k8s.io");
-    !ignored && resource.can(&["delete", "list", "watch"])
+    !ignored && resource.can(&WATCHED_VERBS)
 }
 
 /// Whether a change of such objects changes what is served.
