@@ -14,7 +14,7 @@ install_needs() {
     fi
     selects 'cluster|machines|qemu' || has_option fetch:nodejs "${names[@]}" || return 0
     # Debian 12's Node.js is too old.
-    if is_at_least 20 "$(version_of node --version)" && npm --version > /dev/null 2>&1; then return; fi
+    if is_at_least 26 "$(version_of node --version)" && npm --version > /dev/null 2>&1; then return; fi
     node=$(tests/harness/reference/fetch.sh nodejs)
     mkdir -p "$target/path"
     ln -sf "$node"/{node,npm,npx} "$target/path/"

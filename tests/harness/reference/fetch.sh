@@ -24,7 +24,7 @@
 #   fetch.sh mdbook       mdBook from conda-forge                      -> target/reference/mdbook/bin
 #   fetch.sh actionlint   actionlint from conda-forge                  -> target/reference/actionlint/bin
 #   fetch.sh cargo-deny   cargo-deny from conda-forge                  -> target/reference/cargo-deny/bin
-#   fetch.sh nodejs       Node.js 20 and npm from conda-forge          -> target/reference/nodejs/bin
+#   fetch.sh nodejs       Node.js 26 and npm from conda-forge          -> target/reference/nodejs/bin
 #   fetch.sh shellcheck   ShellCheck of Debian 12                      -> target/reference/shellcheck/usr/bin
 #   fetch.sh gateway-api  the Gateway API's standard CRDs              -> target/reference/gateway-api
 #   fetch.sh fixtures     upstream's serialization fixtures            -> target/reference/fixtures
@@ -95,7 +95,14 @@ case $name in
         printf '%s\n' "$out/$name/bin"
         exit
         ;;
-    traefik | kind | seaweedfs | coredns | mdbook | actionlint | cargo-deny | prometheus-full | nodejs)
+    nodejs)
+        # npm does not start if files of another version remain among its modules.
+        pins=$root/tests/harness/reference/$name.sha256
+        mkdir -p "$out/$name"
+        { flock 9; cmp -s "$pins" "$out/$name/installed" || rm -rf "${out:?}/$name"/{installed,bin,lib}; } 9> "$out/$name/lock"
+        exec "$root/tests/harness/reference/conda.sh" "$out/$name" "$pins"
+        ;;
+    traefik | kind | seaweedfs | coredns | mdbook | actionlint | cargo-deny | prometheus-full)
         exec "$root/tests/harness/reference/conda.sh" "$out/$name" "$root/tests/harness/reference/$name.sha256"
         ;;
     etcd) ;;
