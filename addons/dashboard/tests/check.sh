@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks the dashboard's page: formatting, vendored bundles, types, lints and unit tests. Needs Node.js 20 or later and npm.
+# Checks the dashboard's page: formatting, vendored bundles, types, lints and unit tests. Needs Node.js 26 or later and npm.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 tests/install.sh
