@@ -15,6 +15,8 @@ if ! cmp -s "$pins" "$out/installed"; then
     work=$(mktemp -d)
     trap 'rm -rf "$work"' EXIT
     KEELSON_CONDA_CHANNEL=$(conda_channel)
+    # Files of another version would break npm, for example.
+    rm -rf "${out:?}"/{installed,bin,lib}
     while read -r sum package; do
         download_pinned "$sum" "conda:linux-64/$package" "$work/$package"
         mkdir "$work/$sum"

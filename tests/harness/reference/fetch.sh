@@ -95,14 +95,7 @@ case $name in
         printf '%s\n' "$out/$name/bin"
         exit
         ;;
-    nodejs)
-        # npm does not start if files of another version remain among its modules.
-        pins=$root/tests/harness/reference/$name.sha256
-        mkdir -p "$out/$name"
-        { flock 9; cmp -s "$pins" "$out/$name/installed" || rm -rf "${out:?}/$name"/{installed,bin,lib}; } 9> "$out/$name/lock"
-        exec "$root/tests/harness/reference/conda.sh" "$out/$name" "$pins"
-        ;;
-    traefik | kind | seaweedfs | coredns | mdbook | actionlint | cargo-deny | prometheus-full)
+    traefik | kind | seaweedfs | coredns | mdbook | actionlint | cargo-deny | prometheus-full | nodejs)
         exec "$root/tests/harness/reference/conda.sh" "$out/$name" "$root/tests/harness/reference/$name.sha256"
         ;;
     etcd) ;;
