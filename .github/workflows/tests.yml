@@ -20,7 +20,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests create namespaces, cgroups and overlay mounts. Those cannot lie on the container's own overlay.
       options: --privileged --init --cgroupns=host
       volumes:

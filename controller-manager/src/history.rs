@@ -97,7 +97,7 @@ fn order(revision: &ControllerRevision) -> (i64, Option<&Time>, Option<&String>)
 }
 
 fn digest(data: &Value) -> String {
-    format!("{:x}", Sha256::digest(data.to_string()))
+    hex::encode(Sha256::digest(data.to_string()))
 }
 
 /// The DaemonSet or StatefulSet that owns the revisions.

@@ -96,8 +96,9 @@ pub fn restore(config: &Config, asked: &Restore) -> anyhow::Result<()> {
 
 /// What the new cluster begins with, in short.
 fn origin(asked: &Restore) -> anyhow::Result<Vec<u8>> {
-    let mut hasher = Sha256::new();
-    std::io::copy(&mut std::fs::File::open(&asked.file)?, &mut hasher)?;
+    let mut writer = digest_io::IoWrapper(Sha256::new());
+    std::io::copy(&mut std::fs::File::open(&asked.file)?, &mut writer)?;
+    let mut hasher = writer.0;
     hasher.update(asked.bump_revision.to_be_bytes());
     Ok(hasher.finalize().to_vec())
 }

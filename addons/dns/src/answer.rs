@@ -95,7 +95,8 @@ impl Resolver<'_> {
             ["dns", "ns"] | ["svc"] | ["pod"] | ["dns"] => Some(found(vec![])),
             ["ns", "dns"] => Some(self.own_address(kind)),
             ["dns-version"] if kind == RecordType::TXT => {
-                Some(found(vec![RData::TXT(TXT::new(vec![SCHEMA.to_owned()]))]))
+                let text = TXT::try_new([SCHEMA.as_bytes()].into_iter()).ok()?;
+                Some(found(vec![RData::TXT(text)]))
             }
             ["dns-version"] => Some(found(vec![])),
             [namespace, "svc" | "pod"] => self.zone.has_namespace(namespace).then(|| found(vec![])),

@@ -20,7 +20,7 @@ pub(crate) struct Reloads {
 }
 
 fn hash(bytes: &[u8]) -> String {
-    format!("sha256:{:x}", Sha256::digest(bytes))
+    format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
 }
 
 fn labels(server_id: &str, name: &'static str, value: String) -> Labels {

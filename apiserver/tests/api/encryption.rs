@@ -124,8 +124,8 @@ async fn rotates_keys_without_a_restart() {
             dir.path(),
             &[("secrets", json!([key("secretbox", name), previous]))],
         );
-        let hash = Sha256::digest(std::fs::read(dir.path().join("config")).unwrap());
-        wait_for_metric(&client, &format!(r#"hash="sha256:{hash:x}"}} 1"#)).await;
+        let hash = hex::encode(Sha256::digest(std::fs::read(dir.path().join("config")).unwrap()));
+        wait_for_metric(&client, &format!(r#"hash="sha256:{hash}"}} 1"#)).await;
         assert!(is_rewritten(&client).await);
         assert!(!is_rewritten(&client).await);
         assert_encrypted(&store, "secrets/default/a", &format!("secretbox:v1:{name}")).await;
@@ -169,8 +169,8 @@ async fn every_kind_of_unchanged_write_moves_an_object_to_the_new_key() {
     let keys = both["aescbc"]["keys"].as_array_mut().unwrap();
     keys.push(old["aescbc"]["keys"][0].clone());
     configure(dir.path(), &[("pods", json!([both]))]);
-    let hash = Sha256::digest(std::fs::read(dir.path().join("config")).unwrap());
-    wait_for_metric(&client, &format!(r#"hash="sha256:{hash:x}"}} 1"#)).await;
+    let hash = hex::encode(Sha256::digest(std::fs::read(dir.path().join("config")).unwrap()));
+    wait_for_metric(&client, &format!(r#"hash="sha256:{hash}"}} 1"#)).await;
     for (name, is_written) in ways.into_iter().flat_map(|name| [(name, true), (name, false)]) {
         let (path, nothing) = (path(name), json!({}));
         let (_, mut before) = client.get(&path).await;

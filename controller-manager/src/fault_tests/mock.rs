@@ -197,7 +197,7 @@ fn respond(history: &History, request: &Request) -> Response {
     for event in history {
         let object = &event["object"];
         let path = format!("{}/{}", collections(object)[1], text(object, "/metadata/name"));
-        objects.insert(path, Some(object).filter(|_| event["type"] != "DELETED"));
+        objects.insert(path, (event["type"] != "DELETED").then_some(object));
     }
     let (parent, name) = path.rsplit_once('/').unwrap();
     let all = || history.iter().map(|event| &event["object"]);

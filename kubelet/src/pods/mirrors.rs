@@ -18,7 +18,7 @@ impl Pods {
             Some(mailbox) => {
                 self.host
                     .sender
-                    .set_mirror(&mailbox.pod(), Some(mirror).filter(|_| !is_deleted));
+                    .set_mirror(&mailbox.pod(), (!is_deleted).then_some(mirror));
                 is_deleted
             }
             // `loops::unit_pods` keeps or deletes it.

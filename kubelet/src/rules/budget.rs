@@ -39,7 +39,7 @@ impl Budget {
     pub(crate) fn charge(&self, bytes: usize) -> Result<(), TooLarge> {
         let charged = self
             .left
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
                 left.checked_sub(bytes)
             });
         charged.map(drop).map_err(|_| self.refusal.clone())

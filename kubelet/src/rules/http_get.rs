@@ -137,7 +137,7 @@ pub(crate) fn headers<'a>(
     headers.extend(sorted);
     headers.extend(match agent {
         HOOK_AGENT => Some(("Accept-Encoding", "gzip")).filter(is_unset),
-        _ => Some(("Connection", "close")).filter(|_| first("Connection") != Some("close")),
+        _ => (first("Connection") != Some("close")).then_some(("Connection", "close")),
     });
     headers
 }

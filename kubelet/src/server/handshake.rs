@@ -57,7 +57,9 @@ mod tests {
     #[expect(deprecated, reason = "it tests an earlier method")]
     async fn silent_client_is_disconnected() {
         keelson_base::tls::install_provider();
-        let tls = ServerConfig::builder()
+        let tls = ServerConfig::builder_with_provider(keelson_base::tls::provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
             .with_no_client_auth()
             .with_cert_resolver(Arc::new(rustls::server::ResolvesServerCertUsingSni::new()));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

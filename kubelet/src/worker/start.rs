@@ -187,7 +187,7 @@ impl Worker {
         pinned.map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
         // The runtime can hang on a network volume, and must not keep a start slot from other pods then.
         let permit = self.reporting(host.turns.start_for(Owner::of(&self.pod))).await;
-        let permit = Some(permit).filter(|_| !Volumes::wait_for_others(&self.pod));
+        let permit = (!Volumes::wait_for_others(&self.pod)).then_some(permit);
         let began = Instant::now();
         let id = self.create(start, config).await?;
         let (cri, created) = (host.cri.clone(), id.clone());
@@ -257,7 +257,7 @@ impl Worker {
         let config = self.current_sandbox_config();
         let (host, pod) = (self.host.clone(), self.pod.clone());
         // The image of a volume belongs to no container.
-        let subject = Some((start.kind, start.name.as_str())).filter(|_| !container.name.is_empty());
+        let subject = (!container.name.is_empty()).then_some((start.kind, start.name.as_str()));
         let on = pod::reference(&pod, subject);
         let record_event =
             |type_, reason: &str, message: String| host.event(on.clone(), type_, reason, message);

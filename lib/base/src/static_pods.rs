@@ -11,5 +11,5 @@ pub fn uid_directory(kubelet_root: &Path) -> PathBuf {
 
 /// The file with the UID for a manifest. It is named by the text's hash, so a changed manifest has none.
 pub fn uid_file(kubelet_root: &Path, manifest: &str) -> PathBuf {
-    uid_directory(kubelet_root).join(format!("{:x}", Sha256::digest(manifest)))
+    uid_directory(kubelet_root).join(hex::encode(Sha256::digest(manifest)))
 }

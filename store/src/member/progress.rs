@@ -67,7 +67,7 @@ impl Progress {
             self.applied,
             u8::from(self.sole_voter)
         );
-        let sum = format!("{:x}", Sha256::digest(&fields));
+        let sum = hex::encode(Sha256::digest(&fields));
         format!("{fields} {sum:.16}\n")
     }
 

@@ -1,8 +1,6 @@
 //! Objects are untyped JSON in the API server, where a misspelt field name reads as an absent field.
 //! This test checks the names in the source against the API's definitions.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 

@@ -30,7 +30,9 @@ fn collect(tokens: &[TokenTree], depth: usize, names: &mut BTreeSet<String>) {
             collect(&children(group), depth + usize::from(before(2, "mod")), names);
         }
         let segments = tokens[at..]
-            .chunks_exact(3)
+            .as_chunks::<3>()
+            .0
+            .iter()
             .take_while(|segment| is(&segment[1], ":") && is(&segment[2], ":"));
         let length = if is(token, "crate") {
             segments.take(1).count()

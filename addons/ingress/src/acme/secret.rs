@@ -21,7 +21,7 @@ pub fn field<'a>(secret: &'a Secret, name: &str) -> Option<&'a [u8]> {
 }
 
 pub fn digest(chain: &[u8]) -> String {
-    format!("{:x}", Sha256::digest(chain))
+    hex::encode(Sha256::digest(chain))
 }
 
 pub fn render_secret(key: &Key, directory: &str, chain: String, private_key: String) -> Secret {

@@ -49,9 +49,10 @@ pub fn render(reference: &Reference, data: Data) -> Secret {
         ..Secret::default()
     };
     copy.metadata.namespace = Some(COMPONENT.to_owned());
+    let digest = hex::encode(&Sha256::digest(&origin)[..16]);
     copy.metadata.name = Some(match annotation {
-        SOURCE => format!("tls-{:.32x}", Sha256::digest(&origin)),
-        REFERENCE => format!("credentials-{:.32x}", Sha256::digest(&origin)),
+        SOURCE => format!("tls-{digest}"),
+        REFERENCE => format!("credentials-{digest}"),
         _ => format!("gateway-{:032x}", version([&origin])),
     });
     copy.annotations_mut().insert(annotation.to_owned(), origin);

@@ -126,7 +126,7 @@ impl Paths {
             }
             let earlier = match self.entries.get(&range) {
                 Some(entry) if entry.target == target => continue,
-                Some(entry) => Some(entry.path).filter(|_| entry.target.has_choice() == target.has_choice()),
+                Some(entry) => (entry.target.has_choice() == target.has_choice()).then_some(entry.path),
                 None => installed.get(&range).copied(),
             };
             let path = target.initial_path(earlier);

@@ -95,7 +95,7 @@ impl Configured {
     pub(super) fn for_request(&self, attributes: &AdmissionAttributes<'_>) -> [Option<&Self>; 2] {
         [is_exempt_from_policies(attributes), is_exempt(attributes)].map(|is_exempt| match is_exempt {
             true => self.from_files.as_deref(),
-            false => Some(self).filter(|_| !is_review(attributes)),
+            false => (!is_review(attributes)).then_some(self),
         })
     }
 

@@ -60,10 +60,9 @@ pub struct Manifest {
 
 /// The start of this node's file names. With the CA's hash in it, a new cluster never prunes an old one's backups.
 fn prefix(settings: &Settings) -> String {
-    let ca = format!(
-        "{:x}",
-        Sha256::digest(files::read(&settings.layout.pki_file("ca.crt")).unwrap_or_default())
-    );
+    let ca = hex::encode(Sha256::digest(
+        files::read(&settings.layout.pki_file("ca.crt")).unwrap_or_default(),
+    ));
     format!("{}_{}_", settings.node.name, &ca[..8])
 }
 

@@ -94,7 +94,10 @@ fn is_successor(installed: &str, published: &str, in_use: bool) -> anyhow::Resul
 }
 
 fn header(body: &str) -> String {
-    format!("# Managed by kubeadm; do not edit. {:x}", Sha256::digest(body))
+    format!(
+        "# Managed by kubeadm; do not edit. {}",
+        hex::encode(Sha256::digest(body))
+    )
 }
 
 /// A file that someone edited may hold the only copy of a key, so it is never replaced.
@@ -232,7 +235,7 @@ const WRITE_DEADLINE: Duration = Duration::from_secs(35);
 
 /// Whether an API server's metrics say that it uses the file with this text.
 pub(crate) fn is_loaded(metrics: &str, text: &str) -> bool {
-    let hash = format!("hash=\"sha256:{:x}\"", Sha256::digest(text));
+    let hash = format!("hash=\"sha256:{}\"", hex::encode(Sha256::digest(text)));
     metrics.lines().any(|line| {
         line.starts_with("apiserver_encryption_config_controller_last_config_info")
             && line.contains(&hash)

@@ -66,7 +66,7 @@ fn open_record(secret: Secret, own_checksum: &str) -> anyhow::Result<Record> {
 }
 
 fn checksum(bytes: &[u8]) -> String {
-    format!("{:x}", Sha256::digest(bytes))
+    hex::encode(Sha256::digest(bytes))
 }
 
 /// A Secret, because it has the hashes of files that may hold passwords.

@@ -325,7 +325,8 @@ impl History {
             ])
             .into();
         let is_cluster_wide = self.world.machines[node].is_control && self.random.random_bool(0.7);
-        let edit = Some(self.pick(&EDITS)).filter(|_| is_cluster_wide && self.random.random_bool(0.8));
+        let edit = self.pick(&EDITS);
+        let edit = (is_cluster_wide && self.random.random_bool(0.8)).then_some(edit);
         self.world
             .note("install_release", node, self.world.release.clone());
         if let Some(edit) = edit {

@@ -47,11 +47,11 @@ pub struct Access {
 
 /// Identifies a registry login without storing it.
 pub fn proof(auth: &AuthConfig) -> String {
-    let hash = Sha256::digest(format!("{}\0{}", auth.username, auth.password));
+    let hash = hex::encode(Sha256::digest(format!("{}\0{}", auth.username, auth.password)));
     // Only a name with the separator needs its length, so stored proofs of other logins stay valid.
     match auth.username.contains('\0') {
-        true => format!("{hash:x}-{}", auth.username.len()),
-        false => format!("{hash:x}"),
+        true => format!("{hash}-{}", auth.username.len()),
+        false => hash,
     }
 }
 

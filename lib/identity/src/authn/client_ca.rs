@@ -126,7 +126,7 @@ fn bundle(pem: &[u8]) -> Result<Arc<Bundle>, AuthError> {
 
 /// Callers log the error, so it identifies the certificate.
 fn read(leaf: &CertificateDer<'_>) -> Result<Subject, AuthError> {
-    let sha256 = format!("{:x}", Sha256::digest(leaf));
+    let sha256 = hex::encode(Sha256::digest(leaf));
     let subject = certificates::Subject::of_certificate(leaf)
         .map_err(|error| AuthError::Certificate(format!("{error} (X509SHA256={sha256})")))?;
     Ok(Subject {

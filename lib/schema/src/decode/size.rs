@@ -16,7 +16,7 @@ const OBJECTS_MAX: usize = 100_000;
 /// What an update may add to a stored object that is near or beyond the limit.
 const GROWTH_MAX: usize = 1_000;
 /// Each key of a field set has one of these. An empty object under such a key is no struct, and so gets no defaults.
-const NO_FIELD_HAS: [u8; 2] = [b':', b'.'];
+const NO_FIELD_HAS: [u8; 2] = *b":.";
 
 /// The request's object has too many objects in it.
 #[derive(Debug, thiserror::Error)]

@@ -237,5 +237,5 @@ impl Entry {
 
 pub fn digest(text: &str) -> String {
     use sha2::Digest;
-    format!("{:x}", sha2::Sha256::digest(text))
+    hex::encode(sha2::Sha256::digest(text))
 }

@@ -86,7 +86,7 @@ fn every_flag_of_etcd_is_taken_with_its_default_and_refused_alike_everywhere() -
         let as_variable = |value: &str| takes(None, Some((variable.clone(), value.to_owned())));
         // Go's help shows no default for some switches and empty numbers: those are tried bare.
         let given = match default.as_deref() {
-            Some("") | None => takes(Some(format!("--{name}")).filter(|_| default.is_none()), None),
+            Some("") | None => takes(default.is_none().then(|| format!("--{name}")), None),
             Some(value) => takes(Some(format!("--{name}={value}")), None),
         };
         let value = default.unwrap_or_default();

@@ -71,7 +71,7 @@ pub(super) fn of_item(item: &Item) -> Facts {
 
 pub(super) fn of_impl(block: &syn::ItemImpl) -> Facts {
     let mut facts = Facts::new();
-    if let Some((_, path, _)) = &block.trait_ {
+    if let Some((path, _)) = &block.trait_ {
         add_trait_impl(&mut facts, path);
     }
     for member in &block.items {

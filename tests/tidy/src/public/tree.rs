@@ -117,7 +117,7 @@ impl Tree {
                     trait_path: block
                         .trait_
                         .as_ref()
-                        .map(|(_, path, _)| segments(path))
+                        .map(|(path, _)| segments(path))
                         .unwrap_or_default(),
                     facts: facts::of_impl(block),
                 }),

@@ -1,7 +1,5 @@
 //! Checks of the source tree: style, layers, and the interfaces that releases promised.
 
-#![expect(clippy::unwrap_used, reason = "a tree that cannot be read fails the test")]
-
 mod advisories;
 mod layers;
 mod public;

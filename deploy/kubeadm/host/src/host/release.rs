@@ -54,7 +54,7 @@ pub fn staged_directory(layout: &Layout) -> anyhow::Result<PathBuf> {
     for file in programs().filter_map(|name| source.join(name).metadata().ok()) {
         hash.update(format!("{} {} {};", file.ino(), file.len(), file.mtime()));
     }
-    let id = format!("{:x}", hash.finalize());
+    let id = hex::encode(hash.finalize());
     Ok(layout
         .releases()
         .join(format!("{}-{}", env!("CARGO_PKG_VERSION"), &id[..8])))

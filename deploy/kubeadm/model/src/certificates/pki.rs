@@ -427,8 +427,8 @@ pub fn ensure_service_account_key(dir: &Path, policy: Policy) -> anyhow::Result<
 pub fn spki_hash(der: &[u8]) -> anyhow::Result<String> {
     use sha2::Digest;
     let (_, cert) = x509_parser::parse_x509_certificate(der).context("parse the CA certificate")?;
-    let digest = sha2::Sha256::digest(cert.tbs_certificate.subject_pki.raw);
-    Ok(format!("sha256:{digest:x}"))
+    let digest = hex::encode(sha2::Sha256::digest(cert.tbs_certificate.subject_pki.raw));
+    Ok(format!("sha256:{digest}"))
 }
 
 #[cfg(test)]

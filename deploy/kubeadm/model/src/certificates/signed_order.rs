@@ -38,7 +38,7 @@ struct Envelope {
 
 /// Identifies a signed order in receipts.
 pub fn id(text: &str) -> String {
-    format!("{:.32x}", Sha256::digest(text))
+    hex::encode(&Sha256::digest(text)[..16])
 }
 
 pub fn encrypt(action: &Action, ticket: age::Recipient) -> anyhow::Result<ByteString> {

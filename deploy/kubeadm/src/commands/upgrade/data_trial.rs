@@ -296,9 +296,9 @@ mod tests {
     }
 
     fn metrics_with(version: &Version<'_>, started_s: i64) -> String {
-        let hash = Sha256::digest(&version.keys.as_ref().unwrap().text);
+        let hash = hex::encode(Sha256::digest(&version.keys.as_ref().unwrap().text));
         format!(
-            "apiserver_encryption_config_controller_last_config_info{{hash=\"sha256:{hash:x}\"}} 1\n\
+            "apiserver_encryption_config_controller_last_config_info{{hash=\"sha256:{hash}\"}} 1\n\
              process_start_time_seconds {started_s}.0\n"
         )
     }

@@ -26,7 +26,7 @@ pub(super) async fn measure(run: &Run) -> anyhow::Result<()> {
         Confirmer::default(),
     );
     let results = &run.findings.checks;
-    for count in 0.. {
+    for count in 0..u64::MAX {
         let (began, after_order) = (
             Instant::now(),
             finished_order(orders::receipt(&run.settings.layout).as_ref()),

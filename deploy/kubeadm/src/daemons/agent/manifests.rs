@@ -278,7 +278,7 @@ fn parse_if_changed(
     known: Option<&str>,
 ) -> Result<Option<Changed>, Mistake> {
     let bytes = bytes.map_err(|error| Mistake::at(0, describe(&error)))?;
-    let sha256 = format!("{:x}", Sha256::digest(&bytes));
+    let sha256 = hex::encode(Sha256::digest(&bytes));
     if known == Some(&sha256) {
         return Ok(None);
     }

@@ -122,7 +122,7 @@ pub(crate) fn installed_digest(layout: &Layout) -> Option<String> {
 }
 
 pub(super) fn digest(secret: &Secret) -> String {
-    format!("{:x}", Sha256::digest(value(secret, KEY)))
+    hex::encode(Sha256::digest(value(secret, KEY)))
 }
 
 fn value<'a>(secret: &'a Secret, key: &str) -> &'a [u8] {

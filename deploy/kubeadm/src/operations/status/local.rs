@@ -181,7 +181,7 @@ pub(crate) fn settings_hash(settings: &Settings) -> Option<String> {
     // The version has a column of its own.
     configuration::take(&mut config, "/kubernetesVersion");
     let all = json!([config, uploaded, objects::kubelet_configuration(&standard).ok()?]);
-    Some(format!("{:x}", Sha256::digest(all.to_string()))[..12].to_owned())
+    Some(hex::encode(Sha256::digest(all.to_string()))[..12].to_owned())
 }
 
 /// Whether a report's earliest certificate has expired.

@@ -169,7 +169,7 @@ fn identity(
     token: &str,
 ) -> String {
     match cache_type {
-        CacheType::Token => format!("{:x}", Sha256::digest(token)),
+        CacheType::Token => hex::encode(Sha256::digest(token)),
         CacheType::ServiceAccount => {
             let meta = &account.metadata;
             format!("{:?}", (&meta.namespace, &meta.name, &meta.uid, annotations))

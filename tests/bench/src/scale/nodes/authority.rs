@@ -39,7 +39,8 @@ impl Authority {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         let certificate = params.signed_by(&self.key, &self.issuer)?;
         let key = PrivatePkcs8KeyDer::from(self.key.serialize_der());
-        let mut tls = ClientConfig::builder()
+        let mut tls = ClientConfig::builder_with_provider(keelson_base::tls::provider())
+            .with_safe_default_protocol_versions()?
             .with_root_certificates(self.roots.clone())
             .with_client_auth_cert(vec![certificate.der().clone()], key.into())?;
         tls.alpn_protocols = vec![b"h2".to_vec()];

@@ -78,14 +78,18 @@ fn tls_setup(name: &str) -> Result<Arc<rustls::ServerConfig>> {
     let signer = keelson_base::tls::provider()
         .key_provider
         .load_private_key(private)?;
+    let builder = rustls::ServerConfig::builder_with_provider(keelson_base::tls::provider());
     let builder = match name {
-        "tls12" => rustls::ServerConfig::builder_with_protocol_versions(&[&rustls::version::TLS12]),
-        _ => rustls::ServerConfig::builder(),
+        "tls12" => builder.with_protocol_versions(&[&rustls::version::TLS12])?,
+        _ => builder.with_safe_default_protocol_versions()?,
     };
     let builder = if name == "client-auth" {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(certificate.clone())?;
-        let verifier = rustls::server::WebPkiClientVerifier::builder(roots.into());
+        let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(
+            roots.into(),
+            keelson_base::tls::provider(),
+        );
         builder.with_client_cert_verifier(verifier.allow_unauthenticated().build()?)
     } else {
         builder.with_no_client_auth()

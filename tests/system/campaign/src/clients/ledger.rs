@@ -16,7 +16,7 @@ const SECRET_EVERY: u64 = 8;
 const PAGE_ITEMS: usize = 200;
 
 pub(super) async fn run(api: Arc<Api>, server: Node) {
-    for number in 0u64.. {
+    for number in 0..u64::MAX {
         let kind = if number % SECRET_EVERY == 0 {
             "secrets"
         } else {

@@ -145,7 +145,7 @@ pub(super) async fn run(api: Arc<Api>, server: Node, seed: u64) {
     let client = server as u64 + 1;
     let mut chance = Chance::new(seed ^ (client << 32));
     let mut seen = [None; REGISTERS];
-    for value in client * 1_000_000_000.. {
+    for value in client * 1_000_000_000..u64::MAX {
         tokio::time::sleep(Duration::from_millis(chance.below(PAUSE_MS_MAX))).await;
         let register = chance.place(REGISTERS);
         let (method, call) = match chance.below(10) {

@@ -18,7 +18,7 @@ const KEPT: usize = 4;
 
 pub(super) async fn run(api: Arc<Api>, seed: u64) {
     let mut chance = Chance::new(!seed);
-    for turn in 0.. {
+    for turn in 0..usize::MAX {
         // All three ask for the same address, for the same port, or for any.
         let (contest, choice) = (chance.below(3), chance.below(4));
         let address = (contest == 0).then(|| format!("10.96.0.{}", 30 + choice));

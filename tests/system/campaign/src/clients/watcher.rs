@@ -17,7 +17,7 @@ const PAUSE: Duration = Duration::from_millis(300);
 
 pub(super) async fn run(api: Arc<Api>, watcher: usize) {
     let mut current = None;
-    for turn in watcher.. {
+    for turn in watcher..usize::MAX {
         let server = Node::control(turn);
         if current.is_none() {
             current = registers::list(&api, server).await.map(|start| {

@@ -10,7 +10,6 @@ use std::path::Component;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 use tar::EntryType;
 
 use super::decompress;
@@ -130,10 +129,8 @@ impl Contents {
             let catalog = serde_json::from_slice(&text).with_context(|| format!("{path} is damaged"))?;
             self.catalogs.insert(path.to_owned(), catalog);
         } else if let Some(digest) = path.strip_prefix("blobs/sha256/") {
-            let mut hash = Sha256::new();
-            io::copy(data, &mut hash)?;
             ensure!(
-                format!("{:x}", hash.finalize()) == digest,
+                crate::io::stream::sha256(data)? == digest,
                 "the archive is damaged: {path} does not have that digest"
             );
         }
@@ -345,7 +342,7 @@ mod tests {
     }
 
     fn oci(annotations: &Value, blob: &[u8]) -> Vec<u8> {
-        let digest = format!("{:x}", Sha256::digest(b"{}"));
+        let digest = crate::io::stream::sha256(&b"{}"[..]).unwrap();
         let index =
             json!({"manifests": [{"digest": format!("sha256:{digest}"), "annotations": annotations}]});
         let (index, path) = (index.to_string(), format!("blobs/sha256/{digest}"));

@@ -55,7 +55,7 @@ impl Program {
             "rootfs": {"type": "layers", "diff_ids": [diff_id]},
         })
         .to_string();
-        let config_name = format!("{:x}.json", Sha256::digest(&config));
+        let config_name = format!("{}.json", hex::encode(Sha256::digest(&config)));
         let catalog = json!([{"Config": config_name, "RepoTags": [name], "Layers": [LAYER]}]).to_string();
         let mut archive = Builder::new(BufWriter::new(out));
         for (path, text) in [("manifest.json", &catalog), (config_name.as_str(), &config)] {
