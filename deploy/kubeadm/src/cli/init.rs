@@ -109,8 +109,9 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
             format!("Using Kubernetes version: {}", keelson_base::version::KUBERNETES),
         );
     }
-    if base.is_none() {
-        phase::addons::default_node_address_ports(&mut settings);
+    match &base {
+        None => phase::addons::default_node_address_ports(&mut settings),
+        Some(old) => phase::addons::withdraw_node_address_ports(old, &file, &mut settings),
     }
     settings.cluster.keelson.network.check()?;
     super::node::print_changes(base.as_ref(), &settings);

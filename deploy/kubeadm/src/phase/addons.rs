@@ -6,7 +6,7 @@ use super::Run;
 use crate::io::files;
 use crate::io::output::{say, warn};
 use crate::model::addons::optional::{self, Optional};
-use crate::model::configuration::{Arg, flag_value};
+use crate::model::configuration::{Arg, Configuration, flag_value};
 use crate::model::hardening;
 use crate::model::settings::Settings;
 use crate::operations::addons::{manifest, selection, switch};
@@ -31,6 +31,20 @@ pub(crate) fn default_node_address_ports(settings: &mut Settings) {
         .extra_args;
     if flag_value(args, NODE_ADDRESS_PORTS).is_none() {
         args.push(Arg::new(NODE_ADDRESS_PORTS, "all"));
+    }
+}
+
+/// Takes that default back if a later run or phase of `init` hardens the cluster, unless its file names the flag.
+pub(crate) fn withdraw_node_address_ports(old: &Settings, file: &Configuration, new: &mut Settings) {
+    let name = optional::LOAD_BALANCER.name;
+    let given = file.keelson.as_ref().and_then(|keelson| keelson.addons.get(name));
+    let is_chosen = given.is_some_and(|own| flag_value(&own.extra_args, NODE_ADDRESS_PORTS).is_some());
+    if is_chosen || hardening::is_enabled(old) || !hardening::is_enabled(new) {
+        return;
+    }
+    if let Some(own) = new.cluster.keelson.addons.get_mut(name) {
+        own.extra_args
+            .retain(|arg| arg.name != NODE_ADDRESS_PORTS || arg.value != "all");
     }
 }
 
@@ -153,6 +167,39 @@ mod tests {
             own.or_default().extra_args = vec![Arg::new(NODE_ADDRESS_PORTS, "none")];
         });
         assert_eq!(chosen.as_deref(), Some("none"));
+    }
+
+    #[test]
+    fn hardening_in_a_later_run_withdraws_only_the_default_ports() {
+        let named = "{load-balancer: {extraArgs: [{name: node-address-ports, value: all}]}}";
+        for (stored, addons, was_hardened, is_hardened, expected) in [
+            ("all", "{}", false, true, None),
+            ("all", "{}", false, false, Some("all")),
+            ("all", "{}", true, true, Some("all")),
+            ("all", named, false, true, Some("all")),
+            ("80,443", "{}", false, true, Some("80,443")),
+        ] {
+            let settings = |hardened: bool| {
+                let mut settings = crate::testing::sample();
+                let own = settings.cluster.keelson.addons.entry("load-balancer".to_owned());
+                own.or_default().extra_args = vec![Arg::new(NODE_ADDRESS_PORTS, stored)];
+                if hardened {
+                    hardening::enable(&mut settings).unwrap();
+                }
+                settings
+            };
+            let file = crate::model::configuration::parse(&format!(
+                "apiVersion: kubeadm.keelson.io/v1alpha1\nkind: KeelsonConfiguration\naddons: {addons}"
+            ));
+            let mut new = settings(is_hardened);
+            withdraw_node_address_ports(&settings(was_hardened), &file.unwrap(), &mut new);
+            let args = &new.cluster.keelson.addons["load-balancer"].extra_args;
+            assert_eq!(
+                flag_value(args, NODE_ADDRESS_PORTS),
+                expected,
+                "{stored} {addons} {was_hardened}"
+            );
+        }
     }
 
     #[test]
