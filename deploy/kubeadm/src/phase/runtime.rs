@@ -7,9 +7,10 @@ use serde_json::Value;
 use super::preflight::Failure;
 use crate::host::system::Distribution;
 use crate::host::{cri, plugin_link};
-use crate::io::files;
 use crate::io::output::{say, warn};
+use crate::io::{files, process};
 use crate::model::layout::Layout;
+use crate::model::service_manager::ServiceManager;
 use crate::model::settings::Settings;
 use crate::operations::pause_image::{self, PauseImage};
 
@@ -40,8 +41,9 @@ pub async fn check(settings: &Settings) -> Option<Failure> {
                      systemctl restart containerd'"
                 )
             } else {
+                let advice = start_advice(socket, settings.manager, process::find("containerd").is_some());
                 format!(
-                    "could not connect to the container runtime: {socket}: {}: start it, or pass --cri-socket",
+                    "could not connect to the container runtime: {socket}: {}: {advice}, or pass --cri-socket",
                     error.root_cause()
                 )
             };
@@ -72,6 +74,19 @@ pub async fn check(settings: &Settings) -> Option<Failure> {
         warn(format!("unless CRI-O's plugin_dirs is set, {problem}"));
     }
     missing_plugins(&config["cni"]).map(|problem| Failure::new("CNI", problem))
+}
+
+/// `deploy/up.sh` and `tests/run.sh` install containerd with its service off, and a node needs it at every boot.
+fn start_advice(socket: &str, manager: ServiceManager, has_containerd: bool) -> &'static str {
+    if !socket.ends_with("/run/containerd/containerd.sock") {
+        "start it"
+    } else if !has_containerd {
+        "install containerd"
+    } else if manager == ServiceManager::Systemd {
+        "run 'systemctl enable --now containerd'"
+    } else {
+        "start containerd"
+    }
 }
 
 /// Whether the runtime gives containers SELinux labels, if it says so.
@@ -160,6 +175,25 @@ mod tests {
         assert_eq!(foreign_plugins_unreachable(&Value::Null), None);
     }
     use serde_json::json;
+
+    #[test]
+    fn names_the_command_that_starts_an_installed_containerd() {
+        use ServiceManager::{Supervisor, Systemd};
+        let containerd = "unix:///run/containerd/containerd.sock";
+        for (socket, manager, is_installed, expected) in [
+            (
+                containerd,
+                Systemd,
+                true,
+                "run 'systemctl enable --now containerd'",
+            ),
+            (containerd, Systemd, false, "install containerd"),
+            (containerd, Supervisor, true, "start containerd"),
+            ("unix:///run/crio/crio.sock", Systemd, true, "start it"),
+        ] {
+            assert_eq!(start_advice(socket, manager, is_installed), expected);
+        }
+    }
 
     #[test]
     fn plugins_must_be_where_the_runtime_looks() {
