@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154
+# shellcheck shell=bash disable=SC2034,SC2154
 # Installs, fetches and builds what the selected suites need; sourced, not run.
 # Expects: names, mode, target, logs, optimized, KEELSON_BIN, host.sh, table.sh, and the functions selects and is_recorded.
 #

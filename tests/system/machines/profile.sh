@@ -17,10 +17,10 @@ has_profile() { [[ ,${KEELSON_PROFILES:-}, = *,$1,* ]]; }
 
 # profile_layers LOWERDIR: overlay's option with the profiles' packages, which lie right above the last directory.
 profile_layers() {
-    local text packages layer lowest=${1##*:}
+    local text wanted layer lowest=${1##*:}
     text=$(profile packages) || return
-    read -ra packages <<< "${text//$'\n'/ }"
-    [ -z "$text" ] || layer=$("$profiles_dir/layer.sh" "$lowest" "${packages[@]}"): || return
+    read -ra wanted <<< "${text//$'\n'/ }"
+    [ -z "$text" ] || layer=$("$profiles_dir/layer.sh" "$lowest" "${wanted[@]}"): || return
     echo "${1%"$lowest"}${layer:-}$lowest"
 }
 
