@@ -6,7 +6,6 @@ use crate::pods::RefreshVolumes;
 use crate::resources::volumes::{Volumes, claims};
 use crate::rules::pod;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use keelson_client::path_segment;
 use kube::Api;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,10 +28,7 @@ pub(crate) async fn run(inputs: Inputs, pods: Arc<dyn RefreshVolumes>) {
                 Api::namespaced(inputs.client.clone(), pod::namespace(&pod));
             for volume in pod::spec(&pod).volumes.as_deref().unwrap_or_default() {
                 if let Some(name) = claims::name(&pod, volume)
-                    && api
-                        .get(&path_segment(&name))
-                        .await
-                        .is_ok_and(|claim| awaits_node(&claim))
+                    && api.get(&name).await.is_ok_and(|claim| awaits_node(&claim))
                 {
                     pods.volumes_changed(&[pod::uid(&pod).to_owned()].into());
                 }

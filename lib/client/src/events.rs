@@ -16,7 +16,6 @@ use kube::{Api, Client, Resource};
 use crate::correlator::{Correlator, Verdict};
 use crate::fair_queue;
 use crate::limits::{EVENT_ATTEMPTS_MAX, EVENT_PLACE_BYTES, EVENT_RETRY_STEP, EVENTS_QUEUED_MAX};
-use crate::path::path_segment;
 
 /// How serious an event is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -169,8 +168,7 @@ async fn write_all(client: Client, mut waiting: fair_queue::Receiver<Box<Event>>
             Verdict::Create(event) => create(&api, &event).await,
             Verdict::Patch { name, patch, instead } => {
                 let (patch, params) = (Patch::Strategic(patch), PatchParams::default());
-                let escaped = path_segment(&name);
-                match retrying(|| api.patch(&escaped, &params, &patch)).await {
+                match retrying(|| api.patch(&name, &params, &patch)).await {
                     Err(kube::Error::Api(status)) if status.code == 404 => {
                         correlator.written(&renamed(&instead, &name), &name_of(&instead));
                         create(&api, &instead).await

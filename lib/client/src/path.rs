@@ -1,4 +1,4 @@
-//! Escapes names for the paths of requests, which `kube` does not do.
+//! Escapes names for the paths that we build ourselves. `kube::Api` escapes its arguments, and refuses an escaped name.
 
 use std::borrow::Cow;
 

@@ -4,7 +4,7 @@ pub mod cleaner;
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
-use keelson_client::{Event, Informer, Key, path_segment};
+use keelson_client::{Event, Informer, Key};
 use keelson_controller::runtime::WorkError;
 use keelson_controller::{Action, Plan, Queue};
 use keelson_identity::jws;
@@ -61,8 +61,7 @@ pub fn start(context: &Context) {
                 // The account is usually created together with the Secret, so the cache may not have it yet.
                 _ => {
                     let api: Api<ServiceAccount> = Api::namespaced(client, &key.namespace);
-                    api.get_opt(&path_segment(annotation(&secret, ACCOUNT_NAME)))
-                        .await?
+                    api.get_opt(annotation(&secret, ACCOUNT_NAME)).await?
                 }
             };
             let plan = reconcile(

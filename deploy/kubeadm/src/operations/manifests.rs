@@ -13,7 +13,6 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, ensure};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
-use keelson_client::path_segment;
 use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, Preconditions};
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::discovery::{Scope, pinned_kind};
@@ -137,10 +136,7 @@ impl<'a> Writer<'a> {
             if key.namespace.is_empty() {
                 "default".clone_into(&mut key.namespace);
             }
-            (
-                Api::namespaced_with(client, &path_segment(&key.namespace), resource),
-                key,
-            )
+            (Api::namespaced_with(client, &key.namespace, resource), key)
         }))
     }
 
@@ -159,8 +155,7 @@ impl<'a> Writer<'a> {
             PatchParams::apply(FIELD_MANAGER).force().validation_strict(),
             Patch::Apply(&object.body),
         );
-        let name = path_segment(&key.name);
-        let stored = tokio::time::timeout(REQUEST_LIMIT, api.patch(&name, &params, &patch))
+        let stored = tokio::time::timeout(REQUEST_LIMIT, api.patch(&key.name, &params, &patch))
             .await
             .context("no response")??;
         ensure!(
@@ -188,8 +183,7 @@ impl<'a> Writer<'a> {
             uid: Some(object.uid.clone()),
             resource_version: None,
         });
-        let deleted =
-            tokio::time::timeout(REQUEST_LIMIT, api.delete(&path_segment(&key.name), &params)).await;
+        let deleted = tokio::time::timeout(REQUEST_LIMIT, api.delete(&key.name, &params)).await;
         Ok(api::unless_superseded(deleted.context("no response")?)?.is_some())
     }
 }

@@ -11,7 +11,6 @@ use jiff::Timestamp;
 use k8s_openapi::api::authentication::v1::TokenRequest;
 use k8s_openapi::api::core::v1::{Namespace, ServiceAccount};
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, RoleBinding};
-use keelson_client::path_segment;
 use kube::api::{DeleteParams, ListParams, PostParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
@@ -81,16 +80,12 @@ impl Grant {
 /// Creates the grant's account and binding if they are missing, and requests a token.
 pub(crate) async fn create(client: &Client, grant: &Grant, lifetime: Duration) -> anyhow::Result<SignIn> {
     let role = &grant.role;
-    let found = Api::<ClusterRole>::all(client.clone())
-        .get_opt(&path_segment(role))
-        .await?;
+    let found = Api::<ClusterRole>::all(client.clone()).get_opt(role).await?;
     found.with_context(|| {
         format!("there is no ClusterRole {role:?}: use view, edit, admin, cluster-admin or one of your own")
     })?;
     if let Some(name) = &grant.namespace {
-        let found = Api::<Namespace>::all(client.clone())
-            .get_opt(&path_segment(name))
-            .await?;
+        let found = Api::<Namespace>::all(client.clone()).get_opt(name).await?;
         found.with_context(|| format!("there is no namespace {name:?}"))?;
     }
     ensure_home(client).await?;

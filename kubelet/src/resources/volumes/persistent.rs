@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, Volume, VolumeMount,
 };
-use keelson_client::{EventType, path_segment};
+use keelson_client::EventType;
 use kube::{Api, Resource, ResourceExt};
 use std::collections::{BTreeMap, HashSet};
 use std::os::unix::fs::MetadataExt;
@@ -255,14 +255,14 @@ impl Volumes {
     async fn resolve<'a>(&self, pod: &Pod, users: Vec<&'a Volume>, name: &str) -> Result<Claim<'a>, Error> {
         let namespace = pod::namespace(pod);
         let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), namespace);
-        let claim = (api.get(&path_segment(name)).await)
+        let claim = (api.get(name).await)
             .map_err(|error| Error::ClaimUnreadable(format!("{namespace}/{name}"), error))?;
         let mut bound = "";
         for user in &users {
             bound = claims::bound_to(pod, user, &claim)?;
         }
         let volume = Api::<PersistentVolume>::all(self.client.clone())
-            .get(&path_segment(bound))
+            .get(bound)
             .await?;
         let names = users.iter().map(|user| user.name.as_str());
         if let Some(mismatch) = claims::first_mode_mismatch(pod, names, claims::is_block(&volume)) {

@@ -1,7 +1,6 @@
 //! Starts the binding or provisioning of a pod's claims, and waits for the volume controller to complete it.
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use keelson_client::path_segment;
 use keelson_rules::volumes::{self, BOUND_BY_CONTROLLER, SELECTED_NODE};
 use kube::{Client, ResourceExt};
 
@@ -28,7 +27,7 @@ pub(super) async fn bind(
     let all_bound = async {
         for choice in &reservation.volumes {
             let name = bound_volume(&claims, &volumes, choice, &reservation.node, waiter).await?;
-            let volume = volumes.get(&path_segment(&name)).await?;
+            let volume = volumes.get(&name).await?;
             if !BoundVolume::new(&volume).is_reachable(&reservation.node, &reservation.node_labels) {
                 return Err(PrebindError::Unreachable(choice.claim.name_any()));
             }

@@ -12,7 +12,6 @@ use futures::TryStreamExt;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest as Csr;
 use k8s_openapi::api::core::v1::Node;
-use keelson_client::path_segment;
 use keelson_identity::certificates::SigningRequest;
 use kube::api::{Api, Patch, PatchParams};
 use kube::runtime::{WatchStreamExt, watcher};
@@ -105,7 +104,7 @@ async fn handle(
     let patch =
         Patch::Merge(json!({"metadata": {"resourceVersion": csr.resource_version()}, "status": status}));
     let (requests, name) = (Api::<Csr>::all(client.clone()), csr.name_any());
-    let (name, params) = (path_segment(&name), PatchParams::default());
+    let params = PatchParams::default();
     api::unless_superseded(
         requests
             .patch_subresource(subresource, &name, &params, &patch)

@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, Secret, SecretReference};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use keelson_client::await_condition;
-use keelson_client::{Informer, Recorder, path_segment};
+use keelson_client::{Informer, Recorder};
 use keelson_proto::csi::v1::{
     NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest,
 };
@@ -434,9 +434,9 @@ impl Csi {
             secret: format!("{namespace}/{name}"),
             source: Box::new(error),
         };
-        let secrets: Api<Secret> = Api::namespaced(self.client.clone(), &path_segment(namespace));
+        let secrets: Api<Secret> = Api::namespaced(self.client.clone(), namespace);
         let secret = secrets
-            .get(&path_segment(name))
+            .get(name)
             .await
             .map_err(|error| failed(Error::Api(error)))?;
         let data = secret.data.into_iter().flatten();

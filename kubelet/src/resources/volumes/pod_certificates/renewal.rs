@@ -164,7 +164,7 @@ impl Renewal {
             .as_deref()
             .unwrap_or("default");
         let accounts: Api<ServiceAccount> = Api::namespaced(inputs.client.clone(), pod::namespace(pod));
-        let account = accounts.get(&keelson_client::path_segment(account)).await;
+        let account = accounts.get(account).await;
         let account = account.map_err(Error::Account)?;
         let node = inputs.node.get("", &inputs.node_name).ok_or(Error::NoNode)?;
         let mut request = PodCertificateRequest::default();
