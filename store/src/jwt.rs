@@ -337,7 +337,7 @@ mod tests {
     #[test]
     fn public_key_is_not_accepted_as_an_hmac_secret() {
         let keys = Keys::new("confusion");
-        let own = KeyPair::generate().unwrap();
+        let own = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let private = keys.write("private", &own.serialize_pem());
         let public = keys.write("public", &own.public_key_pem());
         let forger = jwt(&format!("priv-key={public},sign-method=HS256")).unwrap();

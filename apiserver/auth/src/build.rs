@@ -286,7 +286,12 @@ mod tests {
             bootstrap_tokens: true,
             issuers: vec!["https://i".to_owned()],
             service_account_key_pems: Vec::new(),
-            signing_key_pem: Some(rcgen::KeyPair::generate().unwrap().serialize_pem().into_bytes()),
+            signing_key_pem: Some(
+                rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+                    .unwrap()
+                    .serialize_pem()
+                    .into_bytes(),
+            ),
             api_audiences: Vec::new(),
             modes: vec!["Node".to_owned(), "RBAC".to_owned()],
             always_allow_paths: vec!["/healthz".to_owned()],
@@ -353,7 +358,10 @@ mod tests {
         let reader: Arc<dyn ObjectReader> = Arc::new(keelson_testkit::Objects::default());
         let auth = build(&config(), &reader).unwrap();
         let before = auth.verifier.keys()[0].id.clone();
-        let other = rcgen::KeyPair::generate().unwrap().public_key_pem().into_bytes();
+        let other = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .public_key_pem()
+            .into_bytes();
         assert!(auth.reload_service_account_keys(&[b"nothing".to_vec()]).is_err());
         assert_eq!(auth.verifier.keys()[0].id, before);
         auth.reload_service_account_keys(&[other]).unwrap();

@@ -278,7 +278,9 @@ mod tests {
     use keelson_testkit::Objects;
 
     fn ask(spec: Value) -> Result<Value, Status> {
-        let pem = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        let pem = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .serialize_pem();
         let issuer = Issuer::new("https://i", pem.as_bytes()).unwrap();
         let config = TokenConfig {
             issuer: &issuer,

@@ -110,7 +110,7 @@ mod tests {
             let mut params = rcgen::CertificateParams::default();
             params.not_after = params.not_before + Duration::from_secs(actual_s);
             let pem = params
-                .self_signed(&rcgen::KeyPair::generate().unwrap())
+                .self_signed(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
                 .unwrap()
                 .pem();
             let mut new = old.clone();

@@ -206,7 +206,7 @@ async fn discovery_tells_what_other_servers_have() {
 async fn the_server_is_told_who_asks() {
     let store = Store::start().await;
     let dir = tempfile::tempdir().unwrap();
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let cert = rcgen::CertificateParams::new(vec!["front-proxy-client".to_owned()]).unwrap();
     let cert = cert.self_signed(&key).unwrap();
     let flags = [("cert", cert.pem()), ("key", key.serialize_pem())].map(|(what, pem)| {

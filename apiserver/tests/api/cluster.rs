@@ -244,7 +244,7 @@ impl Server {
     pub async fn start_issuing(store: &Store) -> Self {
         let keys = tempfile::tempdir().unwrap();
         let file = keys.path().join("sa.key");
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         std::fs::write(&file, key.serialize_pem()).unwrap();
         let flags = [
             format!("--service-account-issuer={TOKEN_ISSUER}"),
@@ -308,7 +308,7 @@ impl Server {
 pub fn command_line(store: &Store, dir: &Path, port: u16, advertised: &str) -> Vec<String> {
     tls::install_provider();
     let file = |name: &str| dir.join(name).to_str().unwrap().to_owned();
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let parameters = rcgen::CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
     let cert = parameters.self_signed(&key).unwrap();
     std::fs::write(file(CERTIFICATE), cert.pem()).unwrap();

@@ -57,7 +57,7 @@ impl Extension {
     pub async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let (cert, key) = (dir.path().join("tls.crt"), dir.path().join("tls.key"));
-        let pair = rcgen::KeyPair::generate().unwrap();
+        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let names = vec!["sample-api.default.svc".to_owned()];
         let made = rcgen::CertificateParams::new(names)
             .unwrap()

@@ -42,11 +42,11 @@ impl Hook {
     /// As [`Self::start`], with these basic constraints in the server's own certificate.
     pub async fn start_with(is_ca: rcgen::IsCa) -> Self {
         let names = vec!["localhost".to_owned(), "hook.default.svc".to_owned()];
-        let issuer_key = rcgen::KeyPair::generate().unwrap();
+        let issuer_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut issuer = rcgen::CertificateParams::new(Vec::new()).unwrap();
         issuer.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let ca = issuer.self_signed(&issuer_key).unwrap();
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let issuer = rcgen::Issuer::new(issuer, issuer_key);
         let mut params = rcgen::CertificateParams::new(names).unwrap();
         params.is_ca = is_ca;

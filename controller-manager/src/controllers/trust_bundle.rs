@@ -100,7 +100,10 @@ mod tests {
     fn certificate(is_ca: IsCa) -> String {
         let mut params = CertificateParams::default();
         params.is_ca = is_ca;
-        params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem()
+        params
+            .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+            .unwrap()
+            .pem()
     }
 
     fn ca() -> String {

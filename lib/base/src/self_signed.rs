@@ -19,9 +19,10 @@ pub enum SelfSignedError {
 
 /// A new certificate for these names and addresses; it and its key live in memory only.
 pub fn certificate(names: Vec<String>) -> Result<Arc<dyn ResolvesServerCert>, SelfSignedError> {
-    let made = rcgen::generate_simple_self_signed(names)?;
-    let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
-    let certified = CertifiedKey::from_der(vec![made.cert.der().clone()], key, &provider())?;
+    let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let certificate = rcgen::CertificateParams::new(names)?.self_signed(&pair)?;
+    let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(pair.serialize_der()));
+    let certified = CertifiedKey::from_der(vec![certificate.der().clone()], key, &provider())?;
     Ok(Arc::new(SingleCertAndKey::from(certified)))
 }
 

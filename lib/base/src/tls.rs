@@ -508,11 +508,16 @@ mod tests {
     fn authority() -> (String, CertificateDer<'static>) {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let ca = params.self_signed(&key).unwrap().pem();
         let issuer = Issuer::new(params, key);
         let server = CertificateParams::new(vec![SERVER.to_owned()]).unwrap();
-        let signed = server.signed_by(&KeyPair::generate().unwrap(), &issuer).unwrap();
+        let signed = server
+            .signed_by(
+                &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+                &issuer,
+            )
+            .unwrap();
         (ca, signed.der().clone())
     }
 

@@ -380,7 +380,7 @@ mod tests {
         keelson_base::tls::install_provider();
         let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = params.self_signed(&key).unwrap();
         let mut tls = ServerConfig::builder_with_provider(keelson_base::tls::provider())
             .with_safe_default_protocol_versions()

@@ -258,7 +258,10 @@ mod tests {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, name);
-        (params, KeyPair::generate().unwrap())
+        (
+            params,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        )
     }
 
     fn master(ca: &(CertificateParams, KeyPair)) -> CertificateDer<'static> {
@@ -269,7 +272,7 @@ mod tests {
             .push(DnType::OrganizationName, "system:masters");
         params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
         let issuer = Issuer::from_params(&ca.0, &ca.1);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         params.signed_by(&key, &issuer).unwrap().der().clone()
     }
 

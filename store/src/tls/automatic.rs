@@ -100,7 +100,7 @@ fn make(hosts: &[String], years: u32) -> Result<(String, String), rcgen::Error> 
     ];
     params.not_before = SystemTime::now().into();
     params.not_after = params.not_before + Duration::days(365 * i64::from(years));
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let signed = params.self_signed(&key)?;
     Ok((signed.pem(), keelson_base::tls::render_key(&key)))
 }

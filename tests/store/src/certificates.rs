@@ -57,7 +57,7 @@ impl Authority {
         params
             .distinguished_name
             .push(DnType::CommonName, "store-tests-ca");
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let signed = params.self_signed(&key)?;
         let ca = write(dir, "ca.crt", &signed.pem())?;
         Ok(Self {
@@ -75,7 +75,7 @@ impl Authority {
         let mut params = CertificateParams::new(hosts)?;
         params.distinguished_name.push(DnType::CommonName, common_name);
         params.serial_number = Some(SerialNumber::from(self.serials));
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let signed = params.signed_by(&key, &self.issuer)?;
         Ok(Pair {
             cert: write(&self.dir, &format!("{name}.crt"), &signed.pem())?,

@@ -148,7 +148,10 @@ impl Tokens {
     /// With keys in a directory.
     pub fn new(dir: &Path) -> anyhow::Result<Self> {
         let key = dir.join("token.key");
-        std::fs::write(&key, rcgen::KeyPair::generate()?.serialize_pem())?;
+        std::fs::write(
+            &key,
+            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem(),
+        )?;
         let mut tokens = Self {
             readers: Vec::new(),
             signed: Vec::new(),
@@ -191,7 +194,7 @@ impl RevocationLists {
     /// In a directory.
     pub fn new(dir: &Path) -> anyhow::Result<Self> {
         let file = dir.join("crl");
-        let key = rcgen::KeyPair::generate()?;
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         Ok(Self {
             runtime: tokio::runtime::Builder::new_current_thread().build()?,
             admission: Admission {

@@ -88,7 +88,8 @@ async fn unbound_secret(api: &Api<Secret>) -> Result<Secret, OrderError> {
     if let Some(secret) = fetch(api, SECRET).await? {
         return Ok(secret);
     }
-    let key = rcgen::KeyPair::generate().map_err(|_| OrderError::AccountKey)?;
+    let key =
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|_| OrderError::AccountKey)?;
     write(api, &render(SECRET, key.serialize_pem())).await
 }
 

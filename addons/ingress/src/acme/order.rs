@@ -164,7 +164,8 @@ impl Orders {
             entry
         } else {
             self.validate(order, request).await?;
-            let key = rcgen::KeyPair::generate().map_err(|_| OrderError::SigningRequest)?;
+            let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+                .map_err(|_| OrderError::SigningRequest)?;
             let entry = Pending::new(
                 request,
                 order.url().to_owned(),

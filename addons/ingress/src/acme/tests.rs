@@ -40,7 +40,7 @@ fn day(number: u32) -> Timestamp {
 
 /// Secret `a/web`, valid from day 0 to day 90.
 fn issued(directory: &str, host: &str) -> Secret {
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = rcgen::CertificateParams::new([host.to_owned()]).unwrap();
     (params.not_before, params.not_after) =
         (rcgen::date_time_ymd(2030, 1, 1), rcgen::date_time_ymd(2030, 4, 1));

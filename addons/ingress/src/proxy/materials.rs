@@ -214,7 +214,7 @@ mod tests {
         let mut params = rcgen::CertificateParams::new(["shop.test".to_owned()]).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params
-            .self_signed(&rcgen::KeyPair::generate().unwrap())
+            .self_signed(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
             .unwrap()
             .into()
     }

@@ -204,7 +204,7 @@ mod tests {
             params
                 .distinguished_name
                 .push(rcgen::DnType::OrganizationName, organization);
-            let key = rcgen::KeyPair::generate().unwrap();
+            let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             let pem = params.serialize_request(&key).unwrap().pem().unwrap();
             let request = json!({
                 "metadata": {"name": "r"},

@@ -42,7 +42,9 @@ mod tests {
 
     #[test]
     fn documents_list_every_key_once() {
-        let pem = rcgen::KeyPair::generate().unwrap().public_key_pem();
+        let pem = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .public_key_pem();
         let keys = public_keys(format!("{pem}{pem}").as_bytes()).unwrap();
         let set = key_set(&keys);
         assert_eq!(set["keys"].as_array().unwrap().len(), 1);

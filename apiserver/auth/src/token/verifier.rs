@@ -280,7 +280,9 @@ mod tests {
     }
 
     fn pair() -> (Issuer, Verifier, Arc<Objects>) {
-        let pem = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        let pem = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .serialize_pem();
         let issuer = Issuer::new("https://issuer", pem.as_bytes()).unwrap();
         let objects = objects();
         let keys = keys::public_keys(pem.as_bytes()).unwrap();
@@ -379,7 +381,9 @@ mod tests {
         let token = issuer.issue(claims()).unwrap();
         let api = ["api".to_owned()];
         assert!(verifier.verify(&token, &api, at(2000)).is_ok());
-        let other = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        let other = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .serialize_pem();
         verifier.replace_keys(keys::public_keys(other.as_bytes()).unwrap());
         assert!(verifier.verify(&token, &api, at(2000)).is_err());
     }

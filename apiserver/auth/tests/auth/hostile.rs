@@ -34,7 +34,9 @@ fn payload() -> Vec<u8> {
 
 #[test]
 fn any_token_is_verified_or_refused() {
-    let pem = rcgen::KeyPair::generate().unwrap().serialize_pem();
+    let pem = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+        .unwrap()
+        .serialize_pem();
     let issuer = Issuer::new(ISSUER, pem.as_bytes()).unwrap();
     let claims = Claims::from_value(&serde_json::from_slice(&payload()).unwrap()).unwrap();
     let token = issuer.issue(claims).unwrap();
@@ -100,7 +102,7 @@ fn any_header_has_a_token_or_none() {
 
 #[test]
 fn any_file_of_credentials_is_read_or_refused() {
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let parameters = rcgen::CertificateParams::new(Vec::new()).unwrap();
     let certificate = parameters.self_signed(&key).unwrap();
     let (pem, tokens) = (certificate.pem(), b"t1,ann,1\nt2,bob,2,\"dev,ops\"\n");

@@ -22,7 +22,7 @@ fn issue(issuer: &Issuer<'_, KeyPair>, user: &str, group: &str, age_hours: u64) 
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     params.not_before = date_time_ymd(1970, 1, 1) + Duration::from_secs(start_s);
     params.not_after = params.not_before + Duration::from_secs(24 * HOUR_S);
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     [params.signed_by(&key, issuer).unwrap().pem(), key.serialize_pem()].concat()
 }
 
@@ -31,7 +31,11 @@ async fn daily_certificates_of_addons_count_as_expiring_only_when_overdue() {
     if std::env::var_os("KEELSON_TEST_UPSTREAM").is_some() {
         return;
     }
-    let (store, files, key) = (Store::start().await, Files::new(), KeyPair::generate().unwrap());
+    let (store, files, key) = (
+        Store::start().await,
+        Files::new(),
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+    );
     let mut ca = CertificateParams::default();
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     files.write("clients.crt", ca.self_signed(&key).unwrap().pem());

@@ -38,7 +38,7 @@ impl Files {
     pub fn new() -> Self {
         keelson_base::tls::install_provider();
         let files = Self(tempfile::tempdir().unwrap(), Vec::new());
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         files.write("sa.key", key.serialize_pem());
         files.write(
             "sa.crt",

@@ -56,7 +56,11 @@ fn issued(key: &KeyPair, age_s: i64) -> Value {
 
 #[tokio::test]
 async fn node_requests_for_its_pods_and_only_the_signer_issues() {
-    let (store, files, key) = (Store::start().await, Files::new(), KeyPair::generate().unwrap());
+    let (store, files, key) = (
+        Store::start().await,
+        Files::new(),
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+    );
     let server = Secured::start(&store, &files, FLAGS).await;
     server
         .create("/api/v1/nodes", json!({"metadata": {"name": "n1"}}))

@@ -18,7 +18,14 @@ const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
 fn new_key() -> Issuer {
-    Issuer::new("", rcgen::KeyPair::generate().unwrap().serialize_pem().as_bytes()).unwrap()
+    Issuer::new(
+        "",
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .serialize_pem()
+            .as_bytes(),
+    )
+    .unwrap()
 }
 
 fn publish(issuer: &Backend, key: &Issuer) {
@@ -351,7 +358,9 @@ async fn a_new_token_works_on_a_server_whose_cache_lags() {
 async fn published_key_set_follows_the_key_file() {
     let (store, files) = (Store::start().await, Files::new());
     let server = Secured::start_program(OURS.as_ref(), &store.url, &files, "").await;
-    let added = rcgen::KeyPair::generate().unwrap().serialize_pem();
+    let added = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+        .unwrap()
+        .serialize_pem();
     files.write("sa.crt", files.read("sa.crt") + &added);
     eventually("both keys are published", async || {
         server.get("root", "/openid/v1/jwks").await.json["keys"][1].is_object()

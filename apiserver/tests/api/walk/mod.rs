@@ -197,7 +197,9 @@ fn flags(dir: &Path, side: &str) -> Vec<String> {
     };
     let key = file(
         &format!("{side}.key"),
-        &rcgen::KeyPair::generate().unwrap().serialize_pem(),
+        &rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .serialize_pem(),
     );
     let mut flags = vec![
         "--authorization-mode=RBAC".to_owned(),

@@ -61,7 +61,7 @@ pub struct Samples(Value);
 
 impl Samples {
     pub fn read(hook: &Hook) -> Self {
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let request = rcgen::CertificateParams::default()
             .serialize_request(&key)
             .unwrap();

@@ -165,7 +165,7 @@ mod tests {
             .distinguished_name
             .push(DnType::OrganizationName, "system:nodes");
         let pem = params
-            .serialize_request(&KeyPair::generate().unwrap())
+            .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
             .unwrap()
             .pem()
             .unwrap();

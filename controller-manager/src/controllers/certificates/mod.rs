@@ -133,7 +133,7 @@ mod tests {
         let mut params = CertificateParams::new(names).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
         params.distinguished_name.push(DnType::OrganizationName, group);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let pem = params.serialize_request(&key).unwrap().pem().unwrap();
         Request::parse(pem.as_bytes()).unwrap()
     }

@@ -254,7 +254,7 @@ mod tests {
     use rcgen::{BasicConstraints, DistinguishedName, DnType, KeyPair};
 
     fn authority() -> Authority {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.not_after = time::OffsetDateTime::from_unix_timestamp(4_000_000_000).unwrap();
@@ -273,7 +273,7 @@ mod tests {
             .distinguished_name
             .push(DnType::OrganizationName, "system:nodes");
         let pem = params
-            .serialize_request(&KeyPair::generate().unwrap())
+            .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
             .unwrap()
             .pem()
             .unwrap();
@@ -361,7 +361,9 @@ mod tests {
         params
             .distinguished_name
             .push(DnType::CustomDnType(vec![2, 5, 4, 10]), "ops");
-        let request = params.serialize_request(&KeyPair::generate().unwrap()).unwrap();
+        let request = params
+            .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+            .unwrap();
         let mut asked = csr("alice", &[], &["client auth"], None);
         asked.spec.signer_name = APISERVER_CLIENT.into();
         asked.spec.request = ByteString(request.pem().unwrap().into());

@@ -190,8 +190,13 @@ mod tests {
 
     #[test]
     fn secret_is_filled_once_and_deleted_with_its_account() {
-        let key =
-            PrivateKey::from_pem(rcgen::KeyPair::generate().unwrap().serialize_pem().as_bytes()).unwrap();
+        let key = PrivateKey::from_pem(
+            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+                .unwrap()
+                .serialize_pem()
+                .as_bytes(),
+        )
+        .unwrap();
         let actions = |secret: &Secret, uid: &str| {
             let account = object(json!({"metadata": {"name": "a", "namespace": "ns", "uid": uid}}));
             reconcile(secret, Some(&account), Some("CA"), &key)

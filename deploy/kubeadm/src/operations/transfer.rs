@@ -77,7 +77,12 @@ mod tests {
             let mut params = CertificateParams::default();
             params.distinguished_name.push(DnType::CommonName, user);
             params.distinguished_name.push(DnType::OrganizationName, group);
-            node_of(params.self_signed(&KeyPair::generate().unwrap()).unwrap().der())
+            node_of(
+                params
+                    .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+                    .unwrap()
+                    .der(),
+            )
         };
         assert_eq!(node("system:node:one", "system:nodes").as_deref(), Some("one"));
         assert_eq!(node("system:node:one", "tenants"), None);

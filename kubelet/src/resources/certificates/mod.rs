@@ -62,7 +62,7 @@ impl Purpose {
 
     /// Asks for a certificate with these alternative names and waits for it; gives certificate and key as PEM.
     async fn request(&self, client: &kube::Client, node: &str, names: Vec<String>) -> anyhow::Result<String> {
-        let key = rcgen::KeyPair::generate()?;
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = rcgen::CertificateParams::new(names)?;
         params.distinguished_name = rcgen::DistinguishedName::new();
         params

@@ -19,7 +19,7 @@ pub fn self_signed(dir: &Path, name: &str, ips: &[String]) -> anyhow::Result<(Pa
         .distinguished_name
         .push(rcgen::DnType::CommonName, format!("{name}@keelson"));
     params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
-    let pair = rcgen::KeyPair::generate()?;
+    let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let made = params.self_signed(&pair)?;
     // The old certificate must not survive beside the new key.
     if cert.exists() {

@@ -287,7 +287,7 @@ mod tests {
 
     /// A certificate for `names`, as the kubelet would find it on its disk.
     fn held(dir: &Path, names: &Names) -> Held {
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut params = rcgen::CertificateParams::new(names.texts()).unwrap();
         params
             .distinguished_name

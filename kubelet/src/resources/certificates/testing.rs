@@ -36,7 +36,7 @@ impl Signer {
     pub fn new(life: Duration, refuse: bool) -> Arc<Self> {
         let mut params = CertificateParams::new(vec![]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         Arc::new(Self {
             root: params.self_signed(&key).unwrap().der().clone(),
             ca: Issuer::new(params, key),
@@ -99,7 +99,10 @@ impl Signer {
         let mut asked = CertificateSigningRequestParams::from_pem(&pem).unwrap();
         validity(&mut asked.params, Duration::ZERO, self.life);
         let cert = match self.swaps_key.load(Ordering::Relaxed) {
-            true => asked.params.signed_by(&KeyPair::generate().unwrap(), &self.ca),
+            true => asked.params.signed_by(
+                &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+                &self.ca,
+            ),
             false => asked.signed_by(&self.ca),
         };
         let cert = cert.unwrap().pem();
@@ -117,7 +120,7 @@ fn validity(params: &mut CertificateParams, age: Duration, left: Duration) {
 
 /// A certificate in place that is `age` old and ends in `left`.
 pub(super) fn in_place(purpose: &Purpose, dir: &Path, age: Duration, left: Duration) -> PathBuf {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = CertificateParams::new(vec![]).unwrap();
     validity(&mut params, age, left);
     let pem = format!(

@@ -22,7 +22,7 @@ pub fn certificate_in(dir: &Path, name: &str, hosts: Vec<String>) -> io::Result<
     if !key.try_exists()? {
         durable::replace(
             &key,
-            render_key(&KeyPair::generate().map_err(io::Error::other)?),
+            render_key(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(io::Error::other)?),
             0o600,
         )?;
     }
@@ -39,7 +39,7 @@ fn sign(name: &str, hosts: Vec<String>, key_pem: &str) -> Result<String, rcgen::
     ca.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign];
     ca.distinguished_name
         .push(DnType::CommonName, format!("{name}-ca"));
-    let ca_key = KeyPair::generate()?;
+    let ca_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let ca_pem = ca.self_signed(&ca_key)?.pem();
     let mut leaf = CertificateParams::new(hosts)?;
     leaf.distinguished_name.push(DnType::CommonName, name);

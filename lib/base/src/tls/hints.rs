@@ -74,7 +74,10 @@ mod tests {
     fn authority(name: &str) -> String {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
-        params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem()
+        params
+            .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+            .unwrap()
+            .pem()
     }
 
     fn names(subjects: &[DistinguishedName]) -> Vec<String> {

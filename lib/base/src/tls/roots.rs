@@ -229,7 +229,10 @@ mod tests {
     }
 
     fn authority() -> (CertificateDer<'static>, Issuer<'static, KeyPair>) {
-        let (params, key) = (marked_as_ca("ca.test"), KeyPair::generate().unwrap());
+        let (params, key) = (
+            marked_as_ca("ca.test"),
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        );
         (
             params.self_signed(&key).unwrap().der().clone(),
             Issuer::new(params, key),
@@ -249,7 +252,10 @@ mod tests {
             let mut params = marked_as_ca("server.test");
             change(&mut params);
             params
-                .signed_by(&KeyPair::generate().unwrap(), issuer)
+                .signed_by(
+                    &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+                    issuer,
+                )
                 .unwrap()
                 .der()
                 .clone()
@@ -274,7 +280,9 @@ mod tests {
         let verify = |change: fn(&mut CertificateParams)| {
             let mut params = marked_as_ca("server.test");
             change(&mut params);
-            let own = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+            let own = params
+                .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+                .unwrap();
             let roots = ServerRoots::from_pem(own.pem().as_bytes()).unwrap();
             roots.verify(
                 own.der(),

@@ -104,7 +104,7 @@ mod tests {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         (params.is_ca, params.extended_key_usages) = (is_ca, vec![usage]);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = match by {
             Some((_, issuer)) => params.signed_by(&key, issuer),
             None => params.self_signed(&key),

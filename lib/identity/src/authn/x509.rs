@@ -50,7 +50,7 @@ mod tests {
     }
 
     fn ca() -> Ca {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, "ca");
@@ -67,7 +67,10 @@ mod tests {
         params.extended_key_usages = vec![usage];
         let issuer = Issuer::from_params(&ca.params, &ca.key);
         params
-            .signed_by(&KeyPair::generate().unwrap(), &issuer)
+            .signed_by(
+                &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+                &issuer,
+            )
             .unwrap()
             .der()
             .clone()

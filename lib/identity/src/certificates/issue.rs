@@ -81,7 +81,10 @@ mod tests {
 
     #[test]
     fn subject_and_issuer_keep_repeated_attributes() {
-        let (ca_key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+        let (ca_key, mut params) = (
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+            CertificateParams::default(),
+        );
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::OrganizationName, "first");
         params
@@ -89,7 +92,7 @@ mod tests {
             .push(DnType::CustomDnType(vec![2, 5, 4, 10]), "second");
         let ca = params.self_signed(&ca_key).unwrap();
         let subject = Subject::new("user", &["a", "b", "c"].map(str::to_owned));
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
 
         let issued = issue(&CertificateParams::default(), &subject, &key, &ca.pem(), &ca_key).unwrap();
 

@@ -66,7 +66,9 @@ mod tests {
             params.distinguished_name.push(DnType::OrganizationName, group);
             params.not_before = date_time_ymd(2030, 1, 1);
             params.not_after = date_time_ymd(2030, 1, 1 + days);
-            let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+            let certificate = params
+                .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+                .unwrap();
             let found = is_renewed_daily(certificate.der(), start + SignedDuration::from_hours(age_hours));
             assert_eq!(found, expected, "{user}, {days} days, after {age_hours} hours");
         }

@@ -211,7 +211,8 @@ mod tests {
     use super::*;
 
     fn pem_of(params: &CertificateParams) -> String {
-        let request = params.serialize_request(&KeyPair::generate().unwrap());
+        let request =
+            params.serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         request.unwrap().pem().unwrap()
     }
 

@@ -239,7 +239,12 @@ mod tests {
         for (kind, value) in attributes {
             params.distinguished_name.push(kind, value);
         }
-        Subject::of_certificate(params.self_signed(&KeyPair::generate().unwrap()).unwrap().der())
+        Subject::of_certificate(
+            params
+                .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+                .unwrap()
+                .der(),
+        )
     }
 
     fn bmp(text: &str) -> DnValue {

@@ -44,7 +44,7 @@ fn curl(arguments: &[&str]) -> anyhow::Result<String> {
 /// The same lines at both servers, with tokens signed by one key.
 fn signed_tokens(program: &Path, dir: &Path) -> anyhow::Result<Vec<String>> {
     std::fs::create_dir_all(dir)?;
-    let pair = rcgen::KeyPair::generate()?;
+    let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let (private, public) = (dir.join("private.pem"), dir.join("public.pem"));
     std::fs::write(&private, pair.serialize_pem())?;
     std::fs::write(&public, pair.public_key_pem())?;

@@ -31,11 +31,17 @@ impl Ca {
     pub(super) fn new() -> Self {
         let mut parameters = parameters("ca", Vec::new());
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        Self(CertifiedIssuer::self_signed(parameters, KeyPair::generate().unwrap()).unwrap())
+        Self(
+            CertifiedIssuer::self_signed(
+                parameters,
+                KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+            )
+            .unwrap(),
+        )
     }
 
     pub(super) fn issue(&self, name: &str) -> Identity {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = parameters(name, vec![name.to_owned()])
             .signed_by(&key, &self.0)
             .unwrap();

@@ -260,7 +260,7 @@ fn certificates_are_for_its_own_name() {
         let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
         params.distinguished_name.push(rcgen::DnType::CommonName, name);
         let pem = params
-            .serialize_request(&rcgen::KeyPair::generate().unwrap())
+            .serialize_request(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
             .unwrap()
             .pem()
             .unwrap();

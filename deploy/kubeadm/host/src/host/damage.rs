@@ -236,7 +236,9 @@ mod tests {
         let mut leaf = pki::leaves(&settings).unwrap().remove(0);
         leaf.sans.push("kept.example".into());
         pki::renew_leaf(&settings.layout.pki(), &leaf, Policy::default()).unwrap();
-        let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .serialize_pem();
         files::write_secret(&settings.layout.pki_file("apiserver.key"), &key).unwrap();
         assert_eq!(credentials(&settings).len(), 1);
 

@@ -104,7 +104,7 @@ mod tests {
     /// A certificate with its key as 0.5 wrote it.
     fn issue(settings: &Settings, ca: &'static str, user: &str) -> Issued {
         let (key, leaf) = (
-            KeyPair::generate().unwrap(),
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
             Leaf::client("", ca, pki::subject(user, &[])),
         );
         Issued {
@@ -162,7 +162,10 @@ mod tests {
     fn keeps_what_the_operator_supplied() {
         let (dir, mut settings) = control_node();
         let (target, keys) = (target(&settings), settings.layout.pki());
-        let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+        let (key, mut params) = (
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+            CertificateParams::default(),
+        );
         params.distinguished_name.push(DnType::CommonName, ADMIN);
         let ca = files::read(&keys.join("ca.crt")).unwrap();
         let ca = Issuer::from_ca_cert_pem(&ca, pki::read_key(&keys, "ca").unwrap()).unwrap();

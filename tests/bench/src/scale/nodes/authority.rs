@@ -27,7 +27,7 @@ impl Authority {
         Ok(Self {
             issuer: Issuer::from_ca_cert_pem(&read("ca.crt")?, KeyPair::from_pem(&read("ca.key")?)?)?,
             roots: Arc::new(keelson_base::tls::load_roots(&pki.join("ca.crt"))?),
-            key: KeyPair::generate()?,
+            key: KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
         })
     }
 
