@@ -118,7 +118,8 @@ impl Config {
 
     fn set_header(&mut self, name: &'static str, value: Option<String>) -> Result<(), ConfigError> {
         if let Some(value) = value {
-            let mut value = HeaderValue::try_from(value).map_err(|_| ConfigError::Header(name))?;
+            let mut value =
+                HeaderValue::try_from(value.into_bytes()).map_err(|_| ConfigError::Header(name))?;
             value.set_sensitive(true);
             self.headers.insert(name, value);
         }

@@ -71,7 +71,7 @@ fn moved_to_directory<B>(request: &Request<B>) -> Response<Body> {
         .map_or_else(String::new, |query| format!("?{query}"));
     let mut response = Response::new(empty());
     *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
-    if let Ok(place) = HeaderValue::try_from(format!("{}/{query}", request.uri().path())) {
+    if let Ok(place) = HeaderValue::try_from(format!("{}/{query}", request.uri().path()).into_bytes()) {
         response.headers_mut().insert(header::LOCATION, place);
     }
     response
@@ -92,7 +92,7 @@ fn note_origin<B>(headers: &mut HeaderMap, request: &Request<B>) {
         ("x-forwarded-proto", Some("https".to_owned())),
     ];
     for (name, value) in noted {
-        if let Some(value) = value.and_then(|value| HeaderValue::try_from(value).ok()) {
+        if let Some(value) = value.and_then(|value| HeaderValue::try_from(value.into_bytes()).ok()) {
             headers.insert(HeaderName::from_static(name), value);
         }
     }
@@ -111,7 +111,7 @@ async fn answered(
         .and_then(|place| place.to_str().ok());
     if let Some(place) = place
         .filter(|_| redirects)
-        .and_then(|place| HeaderValue::try_from(rewrite.link(place)).ok())
+        .and_then(|place| HeaderValue::try_from(rewrite.link(place).into_bytes()).ok())
     {
         head.headers.insert(header::LOCATION, place);
     }

@@ -278,7 +278,7 @@ async fn request(
     let address = join(host, url.port_or_known_default().unwrap_or_default());
     let mut request = http::Request::get(target);
     for (name, value) in http_get::headers(get, &address, agent, referer) {
-        request = request.header(name, value);
+        request = request.header(name, value.as_bytes());
     }
     let request = request.body(Empty::new())?;
     let stream = dial::connect(&address)
@@ -448,6 +448,18 @@ mod tests {
             let answer = http_get(&Container::default(), &get, "127.0.0.1", "test").await;
             assert_eq!(answer.unwrap().status, 200, "{path}");
         }
+    }
+
+    #[tokio::test]
+    async fn sends_header_values_that_are_not_ascii() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(serve_redirects(listener));
+        let headers = serde_json::json!([{"name": "X-City", "value": "Zürich"}]);
+        let get = serde_json::json!({"path": "/folded", "port": port, "httpHeaders": headers});
+        let get = serde_json::from_value(get).unwrap();
+        let answer = http_get(&Container::default(), &get, "127.0.0.1", "test").await;
+        assert_eq!(answer.unwrap().status, 200);
     }
 
     #[tokio::test]

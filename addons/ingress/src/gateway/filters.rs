@@ -78,7 +78,7 @@ pub fn compile(
 
 /// The value is left out of the message, because it may be a credential.
 fn header_value(text: &str) -> Result<HeaderValue, Problem> {
-    text.parse()
+    HeaderValue::from_bytes(text.as_bytes())
         .map_err(|_| Problem::new("UnsupportedValue", "A header value has a control character"))
 }
 

@@ -200,7 +200,7 @@ fn distinguished_name(name: &X509Name) -> Option<HeaderValue> {
         components.push(Vec::from_iter(attributes).join("+"));
     }
     components.reverse();
-    components.join(",").try_into().ok()
+    components.join(",").into_bytes().try_into().ok()
 }
 
 fn escape(value: &[u8]) -> String {

@@ -209,7 +209,10 @@ impl Redirect {
             self.host.as_deref().unwrap_or(facts.host),
             target.as_deref().unwrap_or(facts.target()),
         );
-        format!("{scheme}://{host}{port}{target}").try_into().ok()
+        format!("{scheme}://{host}{port}{target}")
+            .into_bytes()
+            .try_into()
+            .ok()
     }
 }
 

@@ -150,7 +150,10 @@ impl Redirect {
         let location = format!("{url}{}", utf8_percent_encode(request, CONTROLS));
         Some((
             self.status,
-            location.try_into().expect("both parts are printable ASCII"),
+            location
+                .into_bytes()
+                .try_into()
+                .expect("both parts are printable ASCII"),
         ))
     }
 }

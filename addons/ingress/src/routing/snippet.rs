@@ -56,7 +56,7 @@ impl Snippet {
     fn add(&mut self, name: &str, value: &str) -> Option<()> {
         let change = HeaderChange::Add(
             header_name(name)?,
-            value.replace(['\r', '\n'], " ").try_into().ok()?,
+            value.replace(['\r', '\n'], " ").into_bytes().try_into().ok()?,
         );
         if value.contains('$') {
             self.has_variables = true;

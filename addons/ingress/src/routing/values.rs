@@ -67,8 +67,7 @@ pub fn token(value: &str) -> Result<String, OptionError> {
 }
 
 pub fn header_value(value: &str) -> Result<HeaderValue, OptionError> {
-    let parsed = value
-        .parse()
+    let parsed = HeaderValue::from_bytes(value.as_bytes())
         .ok()
         .filter(|_| (1..=TARGET_BYTES_MAX).contains(&value.len()));
     parsed.ok_or(OptionError::Invalid("one line of text"))

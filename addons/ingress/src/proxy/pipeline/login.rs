@@ -298,7 +298,7 @@ fn request_headers(login: &Login, facts: &Facts) -> Option<HeaderMap> {
     if [Method::POST, Method::PUT, Method::PATCH].contains(&login.method) {
         headers.insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
     }
-    let target = HeaderValue::try_from(facts.target()).ok()?;
+    let target = HeaderValue::from_bytes(facts.target().as_bytes()).ok()?;
     let redirect = login
         .request_redirect
         .as_ref()

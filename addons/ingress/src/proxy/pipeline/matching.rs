@@ -77,7 +77,9 @@ impl<'a> Vouched<'a> {
 
 fn ingress_rule<'a>(table: &'a Table, facts: &Facts) -> Result<&'a Arc<Route>, Error> {
     if let Some(host) = table.www_redirect(facts.host) {
-        let location = format!("{}://{host}{}", facts.scheme(), facts.target()).try_into();
+        let location = format!("{}://{host}{}", facts.scheme(), facts.target())
+            .into_bytes()
+            .try_into();
         return Err(Error::Redirect(
             StatusCode::PERMANENT_REDIRECT,
             location.map_err(|_| Error::BadRequest)?,

@@ -155,7 +155,9 @@ fn check_connection(
     let site = table.has_tls_options.then(|| table.site(facts.host)).flatten();
     let is_passed_through = site.is_some_and(|site| site.passthrough.is_some());
     if !facts.https && (route.redirect_to_https && !is_challenge || is_passed_through) {
-        let location = format!("https://{}{}", facts.host, facts.target()).try_into();
+        let location = format!("https://{}{}", facts.host, facts.target())
+            .into_bytes()
+            .try_into();
         return Err(Error::Redirect(
             StatusCode::PERMANENT_REDIRECT,
             location.map_err(|_| Error::BadRequest)?,

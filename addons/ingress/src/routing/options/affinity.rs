@@ -92,7 +92,7 @@ impl Affinity {
         } else {
             "; HttpOnly"
         });
-        cookie.try_into().ok()
+        cookie.into_bytes().try_into().ok()
     }
 }
 

@@ -147,7 +147,7 @@ impl Login {
 
     /// The value of `WWW-Authenticate`.
     pub fn challenge(&self) -> HeaderValue {
-        let challenge = format!("Basic realm=\"{}\"", self.realm).try_into();
+        let challenge = format!("Basic realm=\"{}\"", self.realm).into_bytes().try_into();
         challenge.expect("the realm is a valid header value")
     }
 }

@@ -30,6 +30,20 @@ fn cors_annotations_replace_the_default_headers() {
 }
 
 #[test]
+fn header_values_need_not_be_ascii() {
+    let options = options(&[
+        ("auth-type", "basic"),
+        ("auth-secret", "users"),
+        ("auth-realm", "Büro"),
+        ("x-forwarded-prefix", "/büro"),
+        ("configuration-snippet", "add_header X-Site Büro;"),
+    ]);
+    assert_eq!(options.login.challenge(), "Basic realm=\"Büro\"");
+    assert_eq!(options.forwarded_prefix.as_ref().unwrap(), "/büro");
+    assert_eq!(options.response_headers.len(), 1);
+}
+
+#[test]
 fn compression_follows_its_types_length_and_level() {
     let options = options(&[
         ("use-gzip", "true"),
