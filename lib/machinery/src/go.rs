@@ -1,6 +1,7 @@
 //! Go's formatting of strings and numbers, which API messages reproduce.
 
 use serde_json::{Number, Value};
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory};
 
 /// `%q`.
 pub fn quote(text: &str) -> String {
@@ -58,9 +59,13 @@ pub fn number(float: f64) -> Option<Value> {
     Number::from_f64(float).map(Value::Number)
 }
 
-/// The opposite of `unicode.IsPrint`. Rust escapes the same categories, and a combining mark only at a text's start.
+/// The opposite of `unicode.IsPrint`, for characters outside ASCII.
 fn is_invisible(letter: char) -> bool {
-    !letter.is_ascii() && format!("a{letter}").escape_debug().nth(1) == Some('\\')
+    !letter.is_ascii()
+        && matches!(
+            letter.general_category_group(),
+            GeneralCategoryGroup::Separator | GeneralCategoryGroup::Other
+        )
 }
 
 /// A value as `%v` prints it: `map[a:[1 2]]`.
