@@ -184,6 +184,8 @@ fn no_test_is_in_a_target_with_tests_turned_off() {
 fn metadata() -> Value {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--format-version", "1", "--locked"])
+        // For WebAssembly, some libraries have other dependencies.
+        .args(["--filter-platform", "host-tuple"])
         .current_dir(root())
         .output()
         .unwrap();
