@@ -6,11 +6,10 @@
 use std::ffi::c_long;
 use std::time::Duration;
 
+use libmimalloc_sys::{mi_option_allow_thp, mi_option_arena_purge_mult, mi_option_purge_delay};
 pub use mimalloc::MiMalloc as Allocator;
 
 const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
-/// `mi_option_purge_delay`, which the bindings do not name.
-const PURGE_DELAY_OPTION: libmimalloc_sys::mi_option_t = 15;
 const SHORT_PURGE_DELAY_MS: c_long = 10;
 
 /// Returns freed memory after 10 ms instead of a second, for a program whose large buffers alternate with lasting objects.
@@ -19,11 +18,12 @@ const SHORT_PURGE_DELAY_MS: c_long = 10;
 #[expect(unsafe_code, reason = "mimalloc offers this only in its C interface")]
 pub fn release_promptly() {
     // SAFETY: the call takes two numbers. It is not synchronized, so programs make it before they start threads.
-    unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY_OPTION, SHORT_PURGE_DELAY_MS) }
+    unsafe { libmimalloc_sys::mi_option_set_default(mi_option_purge_delay, SHORT_PURGE_DELAY_MS) }
 }
 
 /// Starts the thread that releases unused memory. A program that cannot start it only stays larger.
 pub fn release_unused_memory() {
+    release_small_ranges_on_time();
     let _ = std::thread::Builder::new()
         .name("release-memory".to_owned())
         .spawn(|| {
@@ -32,6 +32,17 @@ pub fn release_unused_memory() {
                 release();
             }
         });
+}
+
+/// By default mimalloc waits for four times the purge delay. Where the kernel offers transparent huge pages, it also returns
+/// only whole ranges of 2 MiB, so one lasting object keeps its range resident. The environment overrides both settings.
+#[expect(unsafe_code, reason = "mimalloc offers this only in its C interface")]
+fn release_small_ranges_on_time() {
+    // SAFETY: the calls take two numbers each.
+    unsafe {
+        libmimalloc_sys::mi_option_set_default(mi_option_arena_purge_mult, 1);
+        libmimalloc_sys::mi_option_set_default(mi_option_allow_thp, 1);
+    }
 }
 
 /// Releases the pages that have been free long enough, whichever thread freed them.
@@ -57,13 +68,13 @@ mod tests {
         sizes.split(' ').nth(1).unwrap().parse().unwrap()
     }
 
-    /// An update of the library could renumber its options.
+    /// An update of the library could change its defaults.
     #[test]
     #[expect(unsafe_code, reason = "mimalloc offers this only in its C interface")]
     fn purge_delay_option_has_the_documented_default() {
         // SAFETY: the call takes a number.
         assert_eq!(
-            unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY_OPTION) },
+            unsafe { libmimalloc_sys::mi_option_get(mi_option_purge_delay) },
             1_000
         );
     }
@@ -71,13 +82,16 @@ mod tests {
     #[test]
     fn idle_process_releases_freed_memory() {
         release_unused_memory();
-        let blocks = std::hint::black_box(vec![vec![1_u8; 4_096]; 32_768]);
+        let mut blocks = std::hint::black_box(vec![vec![1_u8; 4_096]; 32_768]);
         let peak = resident_pages();
+        // Lasting objects lie between the freed ones, less than 2 MiB apart.
+        let lasting: Vec<_> = blocks.drain(..).step_by(400).collect();
         drop(blocks);
         let has_shrunk = (0..60).any(|_| {
             std::thread::sleep(Duration::from_secs(1));
             resident_pages() < peak / 2
         });
         assert!(has_shrunk, "{} of {peak} pages remain", resident_pages());
+        drop(std::hint::black_box(lasting));
     }
 }
