@@ -77,12 +77,17 @@ pub enum TlsError {
 /// Makes aws-lc-rs the provider of this process; a second call changes nothing.
 pub fn install_provider() {
     // An error only says that one is installed already.
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let _ = Arc::unwrap_or_clone(provider()).install_default();
 }
 
 /// The provider itself, for builders that take one.
 pub fn provider() -> Arc<rustls::crypto::CryptoProvider> {
-    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
+    let mut provider = rustls::crypto::aws_lc_rs::default_provider();
+    // A client also sends a share for its first classical group. X25519's is part of the hybrid share; P-384's is extra work.
+    provider
+        .kx_groups
+        .sort_by_key(|group| group.name() == rustls::NamedGroup::secp384r1);
+    Arc::new(provider)
 }
 
 /// All certificates of a PEM file.
