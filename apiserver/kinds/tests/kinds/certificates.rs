@@ -11,6 +11,10 @@ use serde_json::{Value, json};
 
 use crate::samples::sample;
 
+fn new_key() -> KeyPair {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()
+}
+
 fn kind(resource: &str) -> &'static dyn Kind {
     find("certificates.k8s.io", resource).unwrap()
 }
@@ -55,7 +59,7 @@ fn bundle_holds_distinct_ca_certificates_under_its_signers_name() {
         .as_str()
         .unwrap()
         .to_owned();
-    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    let key = new_key();
     for (name, signer, content, expected) in [
         ("a.b:c:d", "a.b/c", format!("comment\n{anchor}"), ""),
         (
@@ -123,9 +127,7 @@ fn request_proves_possession_of_a_supported_key() {
 
 #[test]
 fn request_bounds_its_lifetime_and_needs_domains_in_annotations() {
-    let valid = request(&stub(
-        &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
-    ));
+    let valid = request(&stub(&new_key()));
     assert_eq!(valid["spec"]["maxExpirationSeconds"], 86_400);
     for (signer, field, value, expected) in [
         ("a.b/c", "maxExpirationSeconds", json!(7_862_400), ""),
@@ -162,10 +164,7 @@ fn condition(name: &str) -> Value {
 
 #[test]
 fn status_is_set_once_and_must_fit_the_request() {
-    let (key, other) = (
-        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
-        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
-    );
+    let (key, other) = (new_key(), new_key());
     let mut pending = request(&stub(&key));
     pending["spec"]["maxExpirationSeconds"] = 3600.into();
     let chain = certificate(&key, "a", 3600);
