@@ -103,7 +103,7 @@ index=$(mktemp)
 use_sudo_users_rust
 trap 'rm -f "$index"; return_files' EXIT
 trap 'exit 130' INT TERM
-if [ -e .git ]; then note_sources "$index"; elif [[ $mode = @(status|due) ]]; then refuse "$mode needs a git checkout"; fi
+if [ -e .git ] && command -v git > /dev/null; then note_sources "$index"; elif [[ $mode = @(status|due) ]]; then refuse "$mode needs git and a checkout"; fi
 case $mode in
     -h | --help) sed -n '2,14s/^# //p' tests/run.sh && exit ;;
     --list) list && exit ;;
