@@ -24,21 +24,12 @@ lint_scripts() {
     cut -f "${columns[command]}" tests/suites.tsv | "$shellcheck" --shell=bash --exclude=SC2154 -
 }
 
-# A new directory for clippy starts with the build's macros, build scripts and C libraries, which it would compile again.
-seed_lint_directory() {
-    [ ! -e "$target/lint" ] && [ -d "$target/debug/deps" ] || return 0
-    mkdir -p "$target/lint/debug/deps" &&
-        find "$target/debug/deps" -maxdepth 1 -type f -name 'lib*' -exec ln -t "$target/lint/debug/deps" {} + &&
-        cp -a "$target/debug"/{build,.fingerprint} "$target/lint/debug/"
-}
-
 has_minimum_rust() { [ "$(version_of rustc --version)" = "$(minimum_rust)" ]; }
 
 # Clippy's own directory keeps it from locking that of the tests. A later Rust has lints that the code has never met.
 lint_rust() {
     local level=(-D warnings)
     has_minimum_rust || { level=(--cap-lints warn) && echo "note: clippy's lints are errors only with Rust $(minimum_rust)" >> "$logs/notes"; }
-    seed_lint_directory || return
     in_idle_time cargo clippy --workspace "${shipped_features[@]}" --all-targets --locked --target-dir "$target/lint" -- "${level[@]}"
 }
 
