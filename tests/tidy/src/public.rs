@@ -63,10 +63,12 @@ impl Walk<'_> {
             return;
         }
         self.open.push(module);
-        for include in &self.tree.modules[module].includes {
-            self.surface.add(path, include);
-        }
         let mut resolver = Resolver::new(self.tree);
+        for source in resolver.exporting(module) {
+            for include in &source.includes {
+                self.surface.add(path, include);
+            }
+        }
         for name in resolver.public_names(module) {
             let path = format!("{path}::{name}");
             let bindings =
@@ -185,6 +187,12 @@ mod tests {
             listed(source),
             "z mod; z::C const; z::again mod; z::f fn(0); z::g fn(1)"
         );
+    }
+
+    #[test]
+    fn follows_a_glob_to_generated_code() {
+        let source = r#"mod old { include_proto!("v1"); } pub mod api { pub use crate::old::*; }"#;
+        assert_eq!(listed(source), r#"api include_proto!("v1") mod"#);
     }
 
     #[test]

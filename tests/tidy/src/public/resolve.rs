@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::tree::{Binding, ItemId, ModuleId, Namespace, Target, Tree};
+use super::tree::{Binding, ItemId, Module, ModuleId, Namespace, Target, Tree};
 
 pub(super) struct Resolver<'a> {
     tree: &'a Tree,
@@ -18,22 +18,30 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// The names that a module may export. `lookup` tells whether a private item hides one.
-    pub fn public_names(&mut self, module: ModuleId) -> BTreeSet<String> {
-        let (mut names, mut seen, mut pending) = (BTreeSet::new(), BTreeSet::from([module]), vec![module]);
+    /// The module, and those whose items it re-exports through globs.
+    pub fn exporting(&mut self, module: ModuleId) -> Vec<&'a Module> {
+        let (mut seen, mut pending) = (BTreeSet::from([module]), vec![module]);
         while let Some(id) = pending.pop() {
-            let module = &self.tree.modules[id];
-            let definitions = module.definitions.iter().filter(|(_, binding)| binding.is_public);
-            names.extend(definitions.map(|((name, _), _)| name.clone()));
-            for import in module.imports.iter().filter(|import| import.is_public) {
-                if let Some(name) = &import.name {
-                    names.insert(name.clone());
-                } else if let Some(Target::Module(source)) = self.path(id, &import.path, Namespace::Type)
+            let imports = self.tree.modules[id].imports.iter();
+            for glob in imports.filter(|import| import.is_public && import.name.is_none()) {
+                if let Some(Target::Module(source)) = self.path(id, &glob.path, Namespace::Type)
                     && seen.insert(source)
                 {
                     pending.push(source);
                 }
             }
+        }
+        seen.into_iter().map(|id| &self.tree.modules[id]).collect()
+    }
+
+    /// The names that a module may export. `lookup` tells whether a private item hides one.
+    pub fn public_names(&mut self, module: ModuleId) -> BTreeSet<String> {
+        let mut names = BTreeSet::new();
+        for module in self.exporting(module) {
+            let definitions = module.definitions.iter().filter(|(_, binding)| binding.is_public);
+            names.extend(definitions.map(|((name, _), _)| name.clone()));
+            let imports = module.imports.iter().filter(|import| import.is_public);
+            names.extend(imports.filter_map(|import| import.name.clone()));
         }
         names
     }
