@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 
 type Outcome = Result<(), Box<dyn std::error::Error>>;
 
-/// Marks a field that a released type lacks. Such types cannot gain fields, so they are generated with and without it.
+/// Marks a field that the frozen type in `compat` lacks.
 const ADDED: &str = "// since 0.4";
+/// Messages that were released as one type for the frozen and the current device plugin API.
+const SHARED: [&str; 4] = ["ContainerAllocateResponse", "CDIDevice", "DeviceSpec", "Mount"];
 
 fn main() -> Outcome {
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
@@ -33,7 +35,7 @@ fn main() -> Outcome {
         &["proto"],
     )?;
     for name in ["deviceplugin", "podresources"] {
-        compile_released(name, &out)?;
+        compile_frozen(name, &out)?;
     }
     for name in ["deviceplugin", "drahealth", "podresources", "pods"] {
         compile_apart(name, &out)?;
@@ -48,15 +50,17 @@ fn main() -> Outcome {
     Ok(())
 }
 
-/// Compiles `proto/NAME/api.proto` without the added fields.
-fn compile_released(name: &str, out: &Path) -> Outcome {
+/// Compiles `proto/NAME/api.proto` without the added fields, for `compat`.
+fn compile_frozen(name: &str, out: &Path) -> Outcome {
     let text = fs::read_to_string(format!("proto/{name}/api.proto"))?;
     let lines: Vec<_> = text.lines().filter(|line| !line.ends_with(ADDED)).collect();
     let path = out.join(format!("{name}.proto"));
     fs::write(&path, lines.join("\n"))?;
-    Ok(tonic_prost_build::configure()
-        .bytes(".")
-        .compile_protos(&[path], &[out.into()])?)
+    let mut builder = tonic_prost_build::configure().bytes(".");
+    for message in SHARED {
+        builder = builder.extern_path(format!(".v1beta1.{message}"), message.replace("CDI", "Cdi"));
+    }
+    Ok(builder.compile_protos(&[path], &[out.into()])?)
 }
 
 /// Compiles `proto/NAME/api.proto` into its own directory, because several packages are called `v1`.
@@ -65,9 +69,5 @@ fn compile_apart(name: &str, out: &Path) -> Outcome {
     Ok(tonic_prost_build::configure()
         .bytes(".")
         .out_dir(out.join(name))
-        .extern_path(
-            ".v1beta1.ContainerAllocateResponse",
-            "crate::deviceplugin::ContainerAllocateResponse",
-        )
         .compile_protos(&[format!("proto/{name}/api.proto")], &["proto".into()])?)
 }

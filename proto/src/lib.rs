@@ -4,6 +4,7 @@
 
 #![allow(clippy::all, clippy::too_many_lines, missing_docs)]
 
+mod compat;
 pub mod unix;
 
 /// etcd v3.
@@ -57,11 +58,11 @@ pub mod pluginregistration {
     }
 }
 
-/// The device plugin API, v1beta1.
+/// The device plugin API. The items outside [`v1beta1`](deviceplugin::v1beta1) are frozen, and lack NUMA nodes.
 pub mod deviceplugin {
-    tonic::include_proto!("v1beta1");
+    pub use crate::compat::deviceplugin::*;
 
-    /// The same with the devices' NUMA nodes.
+    /// The Registration and DevicePlugin services.
     pub mod v1beta1 {
         tonic::include_proto!("deviceplugin/v1beta1");
     }
@@ -72,11 +73,11 @@ pub mod dra {
     tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1");
 }
 
-/// The pod resources API, v1.
+/// The pod resources API. The items outside its versions' modules are frozen, and lack memory and NUMA nodes.
 pub mod podresources {
-    tonic::include_proto!("v1");
+    pub use crate::compat::podresources::*;
 
-    /// The same with memory and NUMA nodes.
+    /// The PodResourcesLister service.
     pub mod v1 {
         tonic::include_proto!("podresources/v1");
     }

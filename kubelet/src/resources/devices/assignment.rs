@@ -2,7 +2,7 @@
 
 use crate::rules::placement::devices::{Devices, Reservation};
 use keelson_proto::cri::v1::{CdiDevice, ContainerConfig, Device, KeyValue, Mount};
-use keelson_proto::deviceplugin::ContainerAllocateResponse;
+use keelson_proto::deviceplugin::v1beta1::ContainerAllocateResponse;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use futures::StreamExt;
-use keelson_proto::deviceplugin::{ContainerAllocateResponse, DeviceSpec, v1beta1 as plugin};
+use keelson_proto::deviceplugin::v1beta1::{self as plugin, ContainerAllocateResponse, DeviceSpec};
 use keelson_proto::dra;
 use keelson_proto::pluginregistration::v1::PluginInfo;
 use parking_lot::Mutex;
