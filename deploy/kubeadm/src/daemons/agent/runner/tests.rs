@@ -1,6 +1,7 @@
 //! The runner, with scripted work.
 
 mod earlier_cluster;
+mod mock_host;
 mod whole_table;
 
 use std::cell::{Cell, RefCell};

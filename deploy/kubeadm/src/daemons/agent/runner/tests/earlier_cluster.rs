@@ -10,7 +10,7 @@ use keelson_base::version::{FULL, MINOR};
 use nix::sched::{CloneFlags, unshare};
 use serde_json::{Value, from_value, json};
 
-use super::Node;
+use super::{Node, mock_host};
 use crate::certificates::kubeconfig;
 use crate::certificates::pki::{self, Policy};
 use crate::host::{access, certs, services};
@@ -34,7 +34,7 @@ use crate::testing::api_server::ApiServer;
 /// The public first block of `sa.key`, from which earlier releases derived their seals.
 const PARAMETERS: &[u8] = b"a curve's name";
 const OLD_POLICY: &str = "keelson-cluster-dns-address";
-const LATER_RELEASE: &str = "9.0.0";
+const EARLIER_RELEASE: &str = "0.1.0";
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 const VIRTUAL_IP: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 100);
 
@@ -55,7 +55,7 @@ fn isolate() {
     .unwrap();
 }
 
-/// The node has no service manager and an external etcd, so its duties have no program to run.
+/// The node has no service manager and an external etcd, so its duties run no program but the mocks.
 pub(super) async fn start() -> (Node, ApiServer) {
     isolate();
     let listener = tokio::net::TcpListener::bind((ADDRESS, 0)).await.unwrap();
@@ -70,6 +70,7 @@ pub(super) async fn start() -> (Node, ApiServer) {
     settings.cluster.keelson.backup.interval = from_value(json!("1h")).unwrap();
     settings.cluster.config.etcd.external = from_value(json!({"endpoints": [settings.server()]})).unwrap();
     write_files(&settings).unwrap();
+    mock_host::start(&settings.layout).unwrap();
     let server = ApiServer::default();
     tokio::spawn(
         server
@@ -113,6 +114,8 @@ fn write_files(settings: &Settings) -> Result<()> {
     ] {
         files::write_private(&path, &text)?;
     }
+    // The DNS image is built from a dynamically linked program.
+    std::fs::copy("/bin/true", settings.bin_dir.join(addons::DNS.unit))?;
     Ok(())
 }
 
@@ -137,7 +140,10 @@ fn config_maps(settings: &Settings) -> Result<Vec<Value>> {
 fn other_objects(settings: &Settings) -> Result<Vec<Value>> {
     let mut pods = dns_pods::deployment(&settings.cluster)?;
     pods["spec"]["template"]["spec"]["containers"][0]["args"] = json!([]);
-    let mut all = vec![pods, objects::dns_service(settings)?, rbac::agents()];
+    pods["spec"]["template"]["metadata"]["annotations"][RELEASE_KEY] = EARLIER_RELEASE.into();
+    let mut service = objects::dns_service(settings)?;
+    service["spec"]["selector"] = dns_pods::selector();
+    let mut all = vec![pods, service, rbac::agents()];
     all.extend(rbac::addon_rules(addons::DNS, true));
     all.extend(rbac::expulsion_policy().map(|mut object| {
         object["metadata"]["name"] = OLD_POLICY.into();
@@ -162,7 +168,7 @@ fn other_objects(settings: &Settings) -> Result<Vec<Value>> {
             "one",
             "True",
             "192.0.2.1",
-            json!({CONTROL_PLANE_ROLE: "", RELEASE_KEY: LATER_RELEASE}),
+            json!({CONTROL_PLANE_ROLE: "", RELEASE_KEY: EARLIER_RELEASE}),
         ),
         ("two", "Unknown", "192.0.2.2", json!({})),
     ] {
@@ -219,7 +225,10 @@ pub(super) async fn require_current(node: &Node, server: &ApiServer) -> Result<(
     ensure!(find(server, "endpointslices", "two")["endpoints"][0]["conditions"]["ready"] == false);
     let template = &find(server, "deployments", dns_pods::NAME)["spec"]["template"];
     ensure!(template["spec"]["containers"][0]["args"] != json!([]));
-    ensure!(template["metadata"]["annotations"][RELEASE_KEY] == LATER_RELEASE);
+    ensure!(template["metadata"]["annotations"][RELEASE_KEY] == dns_pods::release());
+    ensure!(find(server, "nodes", "one")["metadata"]["labels"][RELEASE_KEY] == dns_pods::release());
+    ensure!(mock_host::image_file(&settings.layout).exists());
+    ensure!(files::read(&mock_host::rules_file(&settings.layout))?.contains("from 192.0.2.2 "));
     ensure!(node.published().facts.advisories.unsigned_image_offer);
     ensure!(node.published().facts.checks[ENDPOINT].state == State::Passed);
     ensure!(find(server, "certificatesigningrequests", "two")["status"]["certificate"].is_string());

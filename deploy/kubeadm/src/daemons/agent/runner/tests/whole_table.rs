@@ -16,13 +16,6 @@ use crate::operations::{api, status};
 use crate::render::{objects, rbac};
 use crate::testing::api_server::{ApiServer, Objects};
 
-/// The rows whose work would reach beyond the test. Their holds and their rows in the status are still tested.
-const LEFT_OUT: [&str; 2] = [
-    // It runs ufw and firewalld. `World::follow_firewalls` in `sim` asserts that its second pass changes nothing.
-    "firewall",
-    // It imports into the container runtime. See `second_pass_neither_imports_the_image_nor_labels_the_node`.
-    "DNS image",
-];
 /// The Leases that are renewed for as long as the agent runs: the virtual IP's, and the heartbeat of the report.
 const HEARTBEATS: [&str; 2] = [
     "/namespaces/kube-system/leases/keelson-virtual-ip",
@@ -70,8 +63,7 @@ impl Node {
             self.agent.settings.clone(),
             self.agent.client.clone(),
         );
-        let mut duties = duties(&node.agent.settings);
-        duties.retain(|duty| !LEFT_OUT.contains(&duty.policy.name.as_str()));
+        let duties = duties(&node.agent.settings);
         let new_run = |duty: &Duty| Run::new(node.agent.clone(), hurried(duty.policy.clone(), INTERVAL));
         let runs = Vec::from_iter(duties.iter().map(new_run));
         let all = runs.iter().zip(&duties).map(|(run, duty)| {
@@ -179,7 +171,6 @@ async fn every_duty_shows_its_failure_obeys_its_hold_and_changes_nothing_in_a_se
         node.expect_a_row_until_success_or_hold(&hurried(policy, MOMENT))
             .await;
     }
-    assert!(LEFT_OUT.iter().all(|name| seen.contains(*name)));
     node.expect_no_work_under_holds(&server).await;
 
     let pass = async || {
