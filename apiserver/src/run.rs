@@ -49,6 +49,8 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
     let listener = TcpListener::bind(address)
         .await
         .with_context(|| format!("cannot listen on {address}: check --bind-address and --secure-port"))?;
+    keelson_base::socket::use_longest_backlog(&listener)
+        .context("cannot set the backlog of the secure port")?;
     serve(options, listener, shutdown).await
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 
 /// How often the kernel asks whether the other end is still there, as Go's programs have it. It gives up after nine
 /// questions without an answer.
@@ -23,11 +23,24 @@ pub fn long_lived(stream: &TcpStream) {
     }
 }
 
+/// Lets as many connections wait for `accept` as `net.core.somaxconn` allows, as Go's servers do. tokio asks for 128,
+/// beyond which the kernel drops new connections, and their clients try again only after seconds.
+pub fn use_longest_backlog(listener: &TcpListener) -> std::io::Result<()> {
+    SockRef::from(listener).listen(i32::MAX)
+}
+
 #[cfg(test)]
 mod tests {
-    use tokio::net::TcpListener;
-
     use super::*;
+
+    #[tokio::test]
+    async fn longest_backlog_holds_a_burst_of_connections() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        use_longest_backlog(&listener).unwrap();
+        let burst = (0..300).map(|_| TcpStream::connect(listener.local_addr().unwrap()));
+        let connected = tokio::time::timeout(Duration::from_secs(60), futures::future::try_join_all(burst));
+        assert_eq!(connected.await.unwrap().unwrap().len(), 300);
+    }
 
     #[tokio::test]
     async fn a_silent_connection_is_asked_about() {
