@@ -11,6 +11,7 @@ use std::any::TypeId;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
 use std::marker::PhantomData;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use futures::StreamExt;
@@ -25,7 +26,7 @@ use crate::projection::{Projected, Projection};
 use crate::set_aside::{self, Undecodable};
 use crate::store::{Cached, Change, Event, IndexFn, Key, Store, index_values, typed};
 use crate::subscription::{Shared as Queue, Subscription};
-use crate::watch_failures::WatchFailures;
+use crate::watch_failures::{WatchFailures, is_unavailable};
 use crate::watcher::{AnyObject, Events, downcast, events, undecodable};
 use crate::{decoding_thread, limits};
 
@@ -66,6 +67,7 @@ struct Inner {
     prepare: Prepare,
     /// The objects whose latest version cannot be decoded: their UID, and the number of the list that was begun last.
     set_aside: Mutex<BTreeMap<Key, (String, u64)>>,
+    unanswered: AtomicU64,
 }
 
 /// A cache of one kind; clones share it.
@@ -201,6 +203,11 @@ impl<K: Object> Informer<K> {
             .collect()
     }
 
+    /// How often its list or watch has failed because the API server was unreachable, overloaded or broken.
+    pub fn unanswered_requests(&self) -> u64 {
+        self.inner.unanswered.load(Ordering::Relaxed)
+    }
+
     /// Whether the first list is in the cache.
     pub fn has_synced(&self) -> bool {
         self.inner.progress.borrow().synced
@@ -220,6 +227,7 @@ impl Inner {
             progress: watch::Sender::new(Progress::default()),
             prepare,
             set_aside: Mutex::default(),
+            unanswered: AtomicU64::new(0),
         }
     }
 
@@ -238,7 +246,11 @@ impl Inner {
                     }
                     self.handle(event);
                 }
-                Err(error) => failures.failed(&error).await,
+                Err(error) => {
+                    self.unanswered
+                        .fetch_add(is_unavailable(&error).into(), Ordering::Relaxed);
+                    failures.failed(&error).await;
+                }
             }
         }
     }

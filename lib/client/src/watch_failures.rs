@@ -166,6 +166,11 @@ fn cause(error: &watcher::Error) -> String {
     }
 }
 
+/// Whether the server gave no usable answer. One that refuses a request, or expires a watch, is working.
+pub(crate) fn is_unavailable(error: &watcher::Error) -> bool {
+    status(error).is_none_or(|status| matches!(status.code, 429 | 500..))
+}
+
 fn status(error: &watcher::Error) -> Option<&Status> {
     match error {
         watcher::Error::InitialListFailed(kube::Error::Api(status))

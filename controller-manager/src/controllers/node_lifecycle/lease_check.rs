@@ -32,7 +32,12 @@ pub(super) fn start(
             let expired = monitor.lock().heartbeat(&node.name).map(|heartbeat| heartbeat.at);
             // The controller manager may list all Leases, but get only its own.
             let named = ListParams::default().fields(&format!("metadata.name={}", node.name));
-            let live = api.list(&named).await?.items.first().and_then(renewal);
+            let listed = api.list(&named).await;
+            let listed = listed.inspect_err(|_| monitor.lock().note_unanswered_check())?;
+            let live = listed.items.first().and_then(renewal);
+            monitor
+                .lock()
+                .note_answer(cache.unanswered_requests(), Now::monotonic());
             let cached = cache
                 .get(super::LEASE_NAMESPACE, &node.name)
                 .and_then(|lease| renewal(&lease));
@@ -64,11 +69,15 @@ pub(super) fn is_renewal(event: &Event<Lease>) -> bool {
 /// A renewal that neither the cache nor the last check has shown is a heartbeat.
 fn checked(before: Heartbeat, live: Option<Timestamp>, cached: Option<Timestamp>, now: Instant) -> Heartbeat {
     let is_renewed = live.is_some() && live != cached && live != before.checked_renewal;
-    Heartbeat {
-        at: if is_renewed { now } else { before.at },
+    let mut after = Heartbeat {
         confirmed_last: (!is_renewed).then_some(before.at),
         checked_renewal: live,
+        ..before
+    };
+    if is_renewed {
+        after.renew(now);
     }
+    after
 }
 
 #[cfg(test)]

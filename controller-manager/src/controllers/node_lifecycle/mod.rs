@@ -1,7 +1,7 @@
 //! Node lifecycle controller: detects missed heartbeats and taints nodes by their conditions.
 //!
 //! A heartbeat is a Lease renewal or a status update, timed by this process's monotonic clock. After the grace period
-//! without one, the node's conditions become Unknown. NoSchedule taints follow at once, and NoExecute taints at a
+//! without one, the node's conditions become Unknown; an outage of the API server restarts that period. NoSchedule taints follow at once, and NoExecute taints at a
 //! limited rate per zone. While no node is ready, none has such a taint, because the control plane is more likely at
 //! fault. `monitor` makes the decisions.
 
@@ -65,13 +65,15 @@ pub fn start(context: &Context) {
     });
     let queue = Queue::default();
     triggers::on_self(&nodes, &queue);
-    let shared = monitor.clone();
+    let (shared, watch) = (monitor.clone(), leases.clone());
     leases.on(move |event| {
         let name = event.object().metadata.name.as_deref().unwrap_or_default();
+        let mut monitor = shared.lock();
+        monitor.note_answer(watch.unanswered_requests(), Now::monotonic());
         if lease_check::is_renewal(event)
-            && let Some(heartbeat) = shared.lock().heartbeat(name)
+            && let Some(heartbeat) = monitor.heartbeat(name)
         {
-            heartbeat.at = Now::monotonic();
+            heartbeat.renew(Now::monotonic());
         }
     });
     let controller = Nodes {

@@ -18,6 +18,9 @@ use crate::triggers;
 
 /// The interval at which an unready node is planned without a cause. A dead node has no events of its own.
 const RESYNC_PERIOD: Duration = Duration::from_secs(60);
+/// The outages of the control plane that are excused for a node without a heartbeat between them. Those within one
+/// grace period count as one. The limit lets a control plane that keeps failing still find a dead node.
+const EXCUSED_OUTAGES_MAX: u8 = 3;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Settings {
@@ -38,6 +41,8 @@ pub(super) struct Heartbeat {
     pub confirmed_last: Option<Instant>,
     /// The Lease's `renewTime` at the last check.
     pub checked_renewal: Option<Timestamp>,
+    /// The outages since the node last sent one. Each has moved `at` to its end.
+    pub outages: u8,
 }
 
 impl Heartbeat {
@@ -46,7 +51,12 @@ impl Heartbeat {
             at,
             confirmed_last: None,
             checked_renewal: None,
+            outages: 0,
         }
+    }
+
+    pub(super) fn renew(&mut self, now: Instant) {
+        (self.at, self.outages) = (now, 0);
     }
 
     pub(super) fn is_confirmed_last(&self) -> bool {
@@ -79,6 +89,11 @@ pub(super) struct Monitor {
     /// One entry for each node.
     records: HashMap<String, Record>,
     zones: Zones,
+    /// The count at the end of the last outage.
+    unanswered_watches: u64,
+    is_check_unanswered: bool,
+    /// The end of the last outage that counted towards [`EXCUSED_OUTAGES_MAX`].
+    counted_outage: Option<Instant>,
 }
 
 fn name_of(node: &Node) -> &str {
@@ -95,6 +110,9 @@ impl Monitor {
             settings,
             records: HashMap::new(),
             zones: Zones::default(),
+            unanswered_watches: 0,
+            is_check_unanswered: false,
+            counted_outage: None,
         }
     }
 
@@ -113,7 +131,7 @@ impl Monitor {
             was_not_ready: false,
         });
         if before.is_some_and(|old| health::posted(old, node)) {
-            record.heartbeat.at = now;
+            record.heartbeat.renew(now);
         }
         record.has_inherited_taint &= is_tainted(node);
         record.unready_since = health::no_execute(node).map(|_| record.unready_since.unwrap_or(now));
@@ -121,6 +139,32 @@ impl Monitor {
 
     pub(super) fn heartbeat(&mut self, node: &str) -> Option<&mut Heartbeat> {
         Some(&mut self.records.get_mut(node)?.heartbeat)
+    }
+
+    /// Notes that the API server has not answered a check of a Lease.
+    pub(super) fn note_unanswered_check(&mut self) {
+        self.is_check_unanswered = true;
+    }
+
+    /// Notes an answer of the API server, with the count of the Lease watch's unanswered requests. An answer after an
+    /// unanswered request ends an outage, in which nodes could not renew either, so their grace periods start again.
+    pub(super) fn note_answer(&mut self, unanswered_watches: u64, now: Instant) {
+        if !std::mem::take(&mut self.is_check_unanswered) && unanswered_watches <= self.unanswered_watches {
+            return;
+        }
+        self.unanswered_watches = unanswered_watches;
+        let counts = self
+            .counted_outage
+            .is_none_or(|last| time_left(self.settings.grace, last, now).is_zero());
+        if counts {
+            self.counted_outage = Some(now);
+        }
+        for Record { heartbeat, .. } in self.records.values_mut() {
+            heartbeat.outages = heartbeat.outages.saturating_add(counts.into());
+            if heartbeat.outages <= EXCUSED_OUTAGES_MAX {
+                heartbeat.at = now;
+            }
+        }
     }
 
     pub(super) fn is_all_down(&self) -> bool {

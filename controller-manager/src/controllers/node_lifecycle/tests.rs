@@ -124,7 +124,7 @@ impl Cluster {
             self.second += 1;
             let now = instant(self.second);
             for name in &self.alive {
-                self.monitor.heartbeat(name).unwrap().at = now;
+                self.monitor.heartbeat(name).unwrap().renew(now);
             }
             let due = self.due.iter().filter(|(_, due)| **due <= now);
             self.queue.extend(due.map(|(name, _)| name.clone()));
@@ -135,11 +135,62 @@ impl Cluster {
         tainted.map(|(name, _)| name.as_str()).collect()
     }
 
+    /// Runs until an outage ends, in which the watch of Leases has failed. Returns the first node's readiness.
+    fn end_outage_at(&mut self, second: i64) -> &str {
+        self.run_until(second);
+        self.monitor.note_answer(second as u64, instant(second));
+        health::ready(&self.nodes["0"])
+    }
+
+    fn ready_at(&mut self, second: i64) -> [&str; 2] {
+        self.run_until(second);
+        ["0", "1"].map(|name| health::ready(&self.nodes[name]))
+    }
+
     fn taints(&self, name: &str) -> Vec<(&str, &str)> {
         let all = taints::of_node(&self.nodes[name]).iter();
         all.map(|taint| (taint.key.as_str(), taint.effect.as_str()))
             .collect()
     }
+}
+
+#[test]
+fn grace_period_starts_again_after_an_outage() {
+    let mut cluster = Cluster::start(ready_nodes(2));
+    cluster.silence([0, 1]);
+    cluster.end_outage_at(45);
+    assert_eq!(cluster.ready_at(90), ["True", "True"]);
+    cluster.alive.push("1".into());
+    // Further answers end no outage.
+    cluster.monitor.note_answer(45, instant(90));
+    assert_eq!(cluster.ready_at(94), ["True", "True"]);
+    assert_eq!(cluster.ready_at(95), ["Unknown", "True"]);
+}
+
+#[test]
+fn unanswered_lease_check_is_an_outage() {
+    let mut cluster = Cluster::start(ready_nodes(2));
+    cluster.silence([0]);
+    cluster.monitor.note_unanswered_check();
+    cluster.run_until(49);
+    cluster.monitor.note_answer(0, instant(49));
+    assert_eq!(cluster.ready_at(98), ["True", "True"]);
+    assert_eq!(cluster.ready_at(99), ["Unknown", "True"]);
+}
+
+#[test]
+fn dead_node_is_found_although_outages_go_on() {
+    let mut cluster = Cluster::start(ready_nodes(2));
+    cluster.silence([0]);
+    // The outages that end at 10, 60 and 110 s count, and the last one that is excused ends at 150 s.
+    for second in (10..200).step_by(10) {
+        assert_eq!(cluster.end_outage_at(second), "True", "{second}");
+    }
+    assert_eq!(cluster.end_outage_at(200), "Unknown");
+    // A node that has renewed meanwhile is excused again.
+    cluster.silence([1]);
+    cluster.end_outage_at(240);
+    assert_eq!(cluster.ready_at(289), ["Unknown", "True"]);
 }
 
 #[test]
