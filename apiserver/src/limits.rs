@@ -100,9 +100,12 @@ pub const STORE_PAGES_DECODING: usize = 8;
 pub const CACHE_WAIT: Duration = Duration::from_secs(3);
 /// How long a request waits at start for the caches that authorization needs.
 pub const START_WAIT: Duration = Duration::from_secs(10);
-/// Watches of one FlowSchema that ask for a seat at once, and how many of them one tenant may have.
-pub(crate) const WATCH_STARTS_PER_SCHEMA: usize = 16;
+/// Watches of one FlowSchema that ask for a seat at once, and how many of them one tenant may have. They fit into the
+/// queues of the default levels. If a seat takes 100 ms, they still let 2,500 watches start in a second.
+pub(crate) const WATCH_STARTS_PER_SCHEMA: usize = 256;
 pub(crate) const WATCH_STARTS_PER_TENANT: usize = 2;
+/// Watches of one FlowSchema that start before a worker runs its other tasks.
+pub(crate) const WATCH_STARTS_PER_ROUND: usize = 16;
 /// How long a health probe waits for the system objects that are being written. Well below a probe's shortest timeout.
 pub(crate) const PROBE_BOOTSTRAP_WAIT: Duration = Duration::from_millis(200);
 /// How long a server that holds back its minor version waits for the other servers' latest Leases before it answers.

@@ -1,4 +1,4 @@
-//! Lets only a few watches of a FlowSchema ask for a seat at a time.
+//! Limits how many watches of a FlowSchema ask for a seat at a time, and how many start in one round of the scheduler.
 //!
 //! After a restart, a large cluster opens over a hundred thousand watches at once. Without this, they would fill the
 //! scheduler's queue, where each step of a Lease renewal waits behind them, and overflow their level's queues. A refused
@@ -13,13 +13,20 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::limits::{WATCH_STARTS_PER_SCHEMA, WATCH_STARTS_PER_TENANT};
+use crate::limits::{WATCH_STARTS_PER_ROUND, WATCH_STARTS_PER_SCHEMA, WATCH_STARTS_PER_TENANT};
 use crate::long_work::tenant_of;
 
 pub(super) static QUEUES: Queues = Queues::new();
 
-/// A schema's name, and a tenant within it.
-type Key = (String, Option<String>);
+/// A schema's name, and one of its queues.
+type Key = (String, Stage);
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    Tenant(String),
+    Schema,
+    Round,
+}
 
 /// A queue exists while a watch is in it.
 pub(super) struct Queues(Mutex<BTreeMap<Key, Queue>>);
@@ -43,11 +50,10 @@ impl Queues {
     /// A watch that had to wait returns after the worker's other tasks have run. The caller keeps the places until it
     /// has a seat.
     pub(super) async fn enter(&self, schema: &str, user: &str) -> [Place<'_>; 2] {
-        let tenant = (schema.to_owned(), Some(tenant_of(user).to_owned()));
-        let own = self.take(tenant, WATCH_STARTS_PER_TENANT).await;
-        let shared = self
-            .take((schema.to_owned(), None), WATCH_STARTS_PER_SCHEMA)
-            .await;
+        let take = |stage, count| self.take((schema.to_owned(), stage), count);
+        let own = take(Stage::Tenant(tenant_of(user).to_owned()), WATCH_STARTS_PER_TENANT).await;
+        let shared = take(Stage::Schema, WATCH_STARTS_PER_SCHEMA).await;
+        let _round = take(Stage::Round, WATCH_STARTS_PER_ROUND).await;
         tokio::task::yield_now().await;
         [own, shared]
     }
@@ -94,13 +100,19 @@ mod tests {
     type Waiting<'a> = Vec<(&'a str, LocalBoxFuture<'a, [Place<'a>; 2]>)>;
 
     fn watches<'a>(queues: &'a Queues, schema: &'a str, users: impl Iterator<Item = &'a str>) -> Waiting<'a> {
-        Vec::from_iter(users.map(|user| (user, queues.enter(schema, user).boxed_local())))
+        // All watches are polled in one turn of the test's task, whose budget would stop them.
+        let enter = |user| tokio::task::unconstrained(queues.enter(schema, user)).boxed_local();
+        Vec::from_iter(users.map(|user| (user, enter(user))))
     }
 
     /// The users of all watches that can enter, with their places.
     fn admit<'a>(waiting: &mut Waiting<'a>) -> (Vec<&'a str>, Vec<[Place<'a>; 2]>) {
+        admit_within(waiting, WATCH_STARTS_PER_SCHEMA)
+    }
+
+    fn admit_within<'a>(waiting: &mut Waiting<'a>, rounds: usize) -> (Vec<&'a str>, Vec<[Place<'a>; 2]>) {
         let mut entered = Vec::new();
-        for _ in 0..3 {
+        for _ in 0..rounds {
             waiting.retain_mut(|(user, watch)| {
                 watch
                     .now_or_never()
@@ -122,6 +134,16 @@ mod tests {
         assert_eq!(admit(&mut other).0, ["scheduler"]);
         drop(places);
         assert_eq!(admit(&mut waiting).0, nodes[WATCH_STARTS_PER_SCHEMA..]);
+    }
+
+    #[tokio::test]
+    async fn few_watches_start_in_a_round_but_more_wait_for_seats() {
+        let nodes = Vec::from_iter((0..100).map(|number| format!("node-{number}")));
+        let queues = Queues::new();
+        let mut waiting = watches(&queues, "nodes", nodes.iter().map(String::as_str));
+        let (first, _without_seats) = admit_within(&mut waiting, 2);
+        assert_eq!(first, nodes[..WATCH_STARTS_PER_ROUND]);
+        assert_eq!(admit(&mut waiting).0, nodes[WATCH_STARTS_PER_ROUND..]);
     }
 
     #[tokio::test]
