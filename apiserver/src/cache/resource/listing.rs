@@ -128,11 +128,9 @@ impl ResourceCache {
         }
         let range = objects.map(|objects| objects.range::<str, _>((from, Bound::Unbounded)));
         let found = range.unwrap_or_default().map(|found| &found.0);
-        Box::new(
-            found
-                .take_while(move |entry| entry.key.starts_with(&prefix))
-                .take(most),
-        )
+        // Without a prefix no entry is read, so counting the rest of a list stays within the index.
+        let is_within = move |entry: &&Arc<Entry>| prefix.is_empty() || entry.key.starts_with(&prefix);
+        Box::new(found.take_while(is_within).take(most))
     }
 
     fn take_page<'a>(
