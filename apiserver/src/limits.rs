@@ -15,6 +15,10 @@ pub const FILES_RESERVED: usize = 256;
 pub const REFUSALS_MAX: usize = 64;
 /// Time a connection may take for its TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Worker threads for connections of low priority: half of the cores, up to this many.
+pub(crate) const LOW_PRIORITY_THREADS_MAX: usize = 8;
+/// How long such a connection waits for the caches at a start. Keelson's clients give up a handshake after 45 s.
+pub(crate) const LOW_PRIORITY_START_WAIT: Duration = Duration::from_secs(30);
 /// A connection on which nothing was asked for so long is closed, as upstream.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The same for one that is refused.

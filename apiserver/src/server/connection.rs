@@ -1,6 +1,7 @@
 //! Accepts connections: TLS, HTTP/1.1 or HTTP/2, upgrades, the idle timeout and draining at shutdown.
 
 mod limit;
+mod low_priority;
 mod streams;
 mod wakeups;
 
@@ -8,6 +9,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
@@ -17,23 +19,26 @@ use keelson_base::{Shutdown, files, socket};
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 
 pub use keelson_base::listener::{Activity, OpenRequest as Asked};
 pub use limit::Place;
 
 use crate::handlers::streams::KUBELET_PROTOCOL;
-use crate::limits::{DRAIN_TIMEOUT, HEADER_BYTES_MAX, HTTP2_STREAM_WINDOW, IDLE_TIMEOUT};
+use crate::limits::{
+    DRAIN_TIMEOUT, HEADER_BYTES_MAX, HTTP2_STREAM_WINDOW, IDLE_TIMEOUT, LOW_PRIORITY_START_WAIT,
+};
 use crate::request::context::Peer;
 use crate::server::Server;
 use crate::server::coalescing::{Coalesced, coalesce_writes};
 use crate::server::departure;
 use crate::server::routing::{handle, no_room};
+use low_priority::Hello;
 
 /// State shared by all connections.
 struct Listening {
     server: Arc<Server>,
-    acceptor: TlsAcceptor,
+    tls: Arc<ServerConfig>,
     http2_streams_max: u32,
     connections_max: usize,
     served: ConnectionLimiter,
@@ -54,7 +59,7 @@ pub async fn serve(
     let policy = limit::served(files::raise_limit());
     let listening = Arc::new(Listening {
         server,
-        acceptor: TlsAcceptor::from(tls),
+        tls,
         http2_streams_max,
         connections_max: policy.connections_max,
         served: ConnectionLimiter::new(policy),
@@ -101,7 +106,7 @@ async fn accept(
                 tokio::spawn(async move {
                     tokio::select! {
                         biased;
-                        () = serve_connection(&listening, stream, &connection, refused) => {}
+                        () = begin(&listening, stream, &connection, refused) => {}
                         () = connection.evicted() => {}
                         never = close_at_shutdown(&listening.shutdown, &connection) => match never {},
                     }
@@ -146,12 +151,38 @@ async fn close_at_shutdown(shutdown: &Shutdown, connection: &Connection) -> Infa
     std::future::pending().await
 }
 
-async fn serve_connection(listening: &Listening, stream: TcpStream, connection: &Connection, refused: bool) {
+/// Reads the ClientHello, which says on which threads the connection is served.
+async fn begin(listening: &Arc<Listening>, stream: TcpStream, connection: &Connection, refused: bool) {
     socket::long_lived(&stream);
-    let address = connection.peer();
-    // Boxed, so that an idle connection does not keep the handshake's memory.
-    let handshake = Box::pin(listening.acceptor.accept(connection.hold(stream)));
-    let Some(stream) = connection.handshake(handshake).await else {
+    let (own, own_connection) = (listening.clone(), connection.clone());
+    let serve = move |hello| serve_connection(own, hello, own_connection, refused);
+    // The futures are boxed, so that an idle connection does not keep the memory of the ClientHello or the handshake.
+    let choice = Box::pin(async {
+        let hello = LazyConfigAcceptor::new(Default::default(), stream);
+        let hello = Box::new(connection.handshake(hello).await?);
+        if !low_priority::is_requested(&hello) {
+            return Some(serve(hello).map(Ok).boxed());
+        }
+        // Kubelets and controllers wait for the caches, whose load these clients would slow down.
+        _ = tokio::time::timeout(LOW_PRIORITY_START_WAIT, listening.server.api.feed.wait_loaded()).await;
+        Some(low_priority::run(hello, serve).boxed())
+    });
+    let Some(serving) = choice.await else { return };
+    if let Err(error) = serving.await {
+        tracing::debug!(%error, peer = %connection.peer(), "connection ended before its handshake");
+    }
+}
+
+async fn serve_connection(listening: Arc<Listening>, hello: Hello, connection: Connection, refused: bool) {
+    let (listening, connection, address) = (&listening, &connection, connection.peer());
+    let handshake = Box::pin(async move {
+        let hello = *hello;
+        let hello = StartHandshake::from_parts(hello.accepted, connection.hold(hello.io));
+        connection
+            .handshake(hello.into_stream(listening.tls.clone()))
+            .await
+    });
+    let Some(stream) = handshake.await else {
         return;
     };
     if stream.get_ref().1.alpn_protocol() == Some(KUBELET_PROTOCOL) {

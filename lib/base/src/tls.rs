@@ -36,6 +36,10 @@ pub use settings::{SecurePort, SettingError};
 pub use sni::{SniCertificate, with_sni};
 pub use verifier::{ClientTrust, ServerTrust, Verifier};
 
+/// A client that offers this ALPN name beside its real ones lets a busy API server complete other handshakes first.
+/// No server selects it.
+pub const LOW_PRIORITY_PROTOCOL: &[u8] = b"keelson-low-priority";
+
 /// Minimum time between checks of the files.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
