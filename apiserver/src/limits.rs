@@ -55,6 +55,13 @@ pub(crate) const POD_MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The same for table rows.
 pub(crate) const ROW_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Compressed objects that are kept for the nodes' programs. Further ones are sent uncompressed.
+pub(crate) const COMPRESSED_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// After a batch of changes, a watch of a node's program pauses for this time for each such watch per core. A batch
+/// costs far less, so these watches leave most of the CPU time to requests.
+pub(crate) const BATCH_PAUSE_PER_WATCH: Duration = Duration::from_millis(1);
+/// The longest such pause. It is shorter than `DRAIN_TIMEOUT`.
+pub(crate) const BATCH_PAUSE_MAX: Duration = Duration::from_secs(4);
 /// Changes held for a cache that is being filled; where there were more the store is read again.
 pub const HELD_CHANGES_MAX: usize = 4_096;
 /// Revisions of the store before its start that a server reads into its windows, in a cluster without nodes.

@@ -5,12 +5,13 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::limits::{MESSAGE_BYTES_MAX, POD_MESSAGE_BYTES_MAX, ROW_BYTES_MAX};
+use crate::limits::{COMPRESSED_BYTES_MAX, MESSAGE_BYTES_MAX, POD_MESSAGE_BYTES_MAX, ROW_BYTES_MAX};
 
 /// Pods have a budget of their own, so that one list of them leaves room for other resources.
 pub(super) static POD_MESSAGES: Budget = Budget::new(POD_MESSAGE_BYTES_MAX);
 pub(super) static MESSAGES: Budget = Budget::new(MESSAGE_BYTES_MAX);
 pub(super) static ROWS: Budget = Budget::new(ROW_BYTES_MAX);
+pub(super) static COMPRESSED: Budget = Budget::new(COMPRESSED_BYTES_MAX);
 
 #[derive(Debug)]
 pub(super) struct Budget {

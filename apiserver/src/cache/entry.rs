@@ -1,4 +1,4 @@
-//! Immutable object versions and change events. Table rows and protobuf encodings are cached on first use, within a budget.
+//! Immutable object versions and change events. Table rows and other encodings are cached on first use, within a budget.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -16,6 +16,7 @@ use crate::cache::message::Message;
 use crate::cache::row::Row;
 use crate::storage::codec;
 use crate::wire::Rope;
+use crate::wire::gzip::Blocks;
 
 /// A version of an object.
 #[derive(Debug)]
@@ -34,6 +35,10 @@ pub struct Entry {
     message: OnceLock<Box<Charged<Message>>>,
     /// The length of the message, also if it is not kept; 0 until it was made.
     message_length: AtomicU32,
+    /// Holds `None` if there was no room.
+    compressed: OnceLock<Option<Box<Charged<Blocks>>>>,
+    /// Set once the cache holds a later version, or none.
+    is_retired: AtomicBool,
     /// Set once [`Self::problem`] has found none.
     is_valid: AtomicBool,
     unreadable: Option<Box<Unreadable>>,
@@ -86,6 +91,8 @@ impl Entry {
             row: OnceLock::new(),
             message: OnceLock::new(),
             message_length: AtomicU32::new(0),
+            compressed: OnceLock::new(),
+            is_retired: AtomicBool::new(false),
             is_valid: AtomicBool::new(false),
             unreadable: None,
         }
@@ -182,6 +189,8 @@ impl Entry {
             row: OnceLock::new(),
             message: OnceLock::new(),
             message_length: AtomicU32::new(0),
+            compressed: OnceLock::new(),
+            is_retired: AtomicBool::new(false),
             is_valid: AtomicBool::new(false),
             unreadable: None,
         }
@@ -202,6 +211,8 @@ impl Entry {
             row: OnceLock::new(),
             message: OnceLock::new(),
             message_length: AtomicU32::new(0),
+            compressed: OnceLock::new(),
+            is_retired: AtomicBool::new(false),
             is_valid: AtomicBool::new(false),
             unreadable: None,
         })
@@ -281,6 +292,22 @@ impl Entry {
     /// Frees the parsed form of a version that only the history still needs.
     pub(super) fn retire(&self) {
         *self.parsed.write() = Parsed::NotKept;
+        self.is_retired.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a later change of this object exists.
+    pub(crate) fn is_retired(&self) -> bool {
+        self.is_retired.load(Ordering::Relaxed)
+    }
+
+    /// What `make` gives, which is called once for all readers. `None` if there is no room to keep it.
+    pub(crate) fn compressed(&self, make: impl FnOnce() -> Blocks) -> Option<&Blocks> {
+        let kept = self.compressed.get_or_init(|| {
+            let blocks = make();
+            let heap = blocks.heap_bytes();
+            budget::COMPRESSED.admit(blocks, heap).ok()
+        });
+        kept.as_ref().map(|kept| &kept.value)
     }
 
     /// The memory of a retired version beside its successor's. Messages and rows have their own budgets.

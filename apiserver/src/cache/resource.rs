@@ -221,6 +221,11 @@ impl Subscription {
         self.is_filtered && event.known_relevance() == Some(false)
     }
 
+    /// Whether this watch, or the one that resumes it, gets a later change of the same object. A filter may drop that one.
+    pub(crate) fn has_later(&self, event: &Event) -> bool {
+        !self.is_filtered && event.new.as_ref().is_some_and(|new| new.is_retired())
+    }
+
     /// The revision up to which every change has been queued for this watch.
     pub fn cache_revision(&self) -> i64 {
         let state = self.cache.state.read();

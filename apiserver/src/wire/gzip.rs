@@ -5,7 +5,7 @@
 
 use std::io::Write;
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use flate2::Compression;
 use flate2::write::DeflateEncoder;
 use futures::{Stream, StreamExt};
@@ -15,8 +15,11 @@ use super::Rope;
 
 /// Upstream's level.
 pub(crate) const LEVEL: Compression = Compression::new(1);
-/// A smaller batch is not worth setting up a compressor. It fits one stored block.
+/// A smaller batch is not worth setting up a compressor.
 const COMPRESSED_BYTES_MIN: usize = 32 * 1024;
+
+/// Shorter blocks are copied, because the threads of all their readers would contend for one reference count.
+const COPIED_BYTES_MAX: usize = 1024;
 
 /// Deflate, with no name or time (RFC 1952).
 const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
@@ -36,8 +39,43 @@ pub(crate) fn stream(batches: impl Stream<Item = Rope> + Send) -> impl Stream<It
     })
 }
 
+/// Deflate blocks that refer to nothing before them, so that any member can include them.
+#[derive(Debug)]
+pub(crate) struct Blocks {
+    bytes: Bytes,
+    checksum: u32,
+    plain_bytes: usize,
+}
+
+impl Blocks {
+    pub(crate) fn compress(mut plain: Rope, level: Compression) -> Self {
+        let (plain_bytes, mut checksum) = (plain.len(), crc32fast::Hasher::new());
+        let mut encoder = DeflateEncoder::new(Vec::new(), level);
+        while plain.has_remaining() {
+            checksum.update(plain.chunk());
+            encoder
+                .write_all(plain.chunk())
+                .expect("writing to memory cannot fail");
+            plain.advance(plain.chunk().len());
+        }
+        deflate::flush(&mut encoder, |encoder| encoder.get_ref().len())
+            .expect("writing to memory cannot fail");
+        Self {
+            // Taken before the encoder is dropped, which would add a final block.
+            bytes: std::mem::take(encoder.get_mut()).into_boxed_slice().into(),
+            checksum: checksum.finalize(),
+            plain_bytes,
+        }
+    }
+
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+}
+
+/// A gzip stream that is being written. Everything that it appends must be sent, in that order.
 #[derive(Default)]
-struct Member {
+pub(crate) struct Member {
     has_header: bool,
     checksum: crc32fast::Hasher,
     /// Modulo 2^32, as the trailer has it.
@@ -45,44 +83,49 @@ struct Member {
 }
 
 impl Member {
-    fn open(&mut self) -> Rope {
-        let mut out = Rope::default();
+    fn advance(&mut self, plain_bytes: usize, out: &mut Rope) {
         if !std::mem::replace(&mut self.has_header, true) {
             out.put(&HEADER);
         }
-        out
+        self.length = self.length.wrapping_add(plain_bytes as u32);
     }
 
-    fn append(&mut self, mut batch: Rope) -> Rope {
-        let mut out = self.open();
-        self.length = self.length.wrapping_add(batch.len() as u32);
+    /// Appends text without compressing it.
+    pub(crate) fn store(&mut self, mut plain: Bytes, out: &mut Rope) {
+        self.advance(plain.len(), out);
+        self.checksum.update(&plain);
+        while !plain.is_empty() {
+            let length = u16::try_from(plain.len()).unwrap_or(u16::MAX);
+            let ([low, high], [not_low, not_high]) = (length.to_le_bytes(), (!length).to_le_bytes());
+            out.put(&[0, low, high, not_low, not_high]);
+            out.share(plain.split_to(length.into()));
+        }
+    }
+
+    pub(crate) fn share(&mut self, blocks: &Blocks, out: &mut Rope) {
+        self.advance(blocks.plain_bytes, out);
+        let checksum = crc32fast::Hasher::new_with_initial_len(blocks.checksum, blocks.plain_bytes as u64);
+        self.checksum.combine(&checksum);
+        match blocks.bytes.len() < COPIED_BYTES_MAX {
+            true => out.put(&blocks.bytes),
+            false => out.share(blocks.bytes.clone()),
+        }
+    }
+
+    fn append(&mut self, batch: Rope) -> Rope {
+        let mut out = Rope::default();
         if batch.len() < COMPRESSED_BYTES_MIN {
-            let (length, plain) = (batch.len() as u16, batch.join());
-            self.checksum.update(&plain);
-            out.put(&[0]);
-            out.put(&length.to_le_bytes());
-            out.put(&(!length).to_le_bytes());
-            out.share(plain);
+            self.store(batch.join(), &mut out);
             out.put(&FLUSH_BLOCK);
-            return out;
+        } else {
+            self.share(&Blocks::compress(batch, LEVEL), &mut out);
         }
-        let mut encoder = DeflateEncoder::new(Vec::new(), LEVEL);
-        while batch.has_remaining() {
-            self.checksum.update(batch.chunk());
-            encoder
-                .write_all(batch.chunk())
-                .expect("writing to memory cannot fail");
-            batch.advance(batch.chunk().len());
-        }
-        deflate::flush(&mut encoder, |encoder| encoder.get_ref().len())
-            .expect("writing to memory cannot fail");
-        // Taken before the encoder is dropped, which would add a final block.
-        out.share(std::mem::take(encoder.get_mut()).into());
         out
     }
 
-    fn finish(mut self) -> Rope {
-        let mut out = self.open();
+    pub(crate) fn finish(mut self) -> Rope {
+        let mut out = Rope::default();
+        self.advance(0, &mut out);
         out.put(&FINAL_BLOCK);
         out.put(&self.checksum.finalize().to_le_bytes());
         out.put(&self.length.to_le_bytes());
@@ -92,7 +135,6 @@ impl Member {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use flate2::write::GzDecoder;
     use rand::SeedableRng;
     use rand::distr::{Alphanumeric, SampleString};
@@ -131,6 +173,25 @@ mod tests {
             decoder.finish().unwrap().is_empty(),
             "the checksum and length match"
         );
+    }
+
+    #[test]
+    fn members_can_mix_stored_text_with_the_same_blocks() {
+        let (object, long) = (
+            Bytes::from("object ".repeat(999)),
+            Bytes::from(vec![b'a'; 200_000]),
+        );
+        let blocks = Blocks::compress(object.clone().into(), LEVEL);
+        for own in [Bytes::new(), Bytes::from_static(b"own"), long] {
+            let (mut member, mut out) = (Member::default(), Rope::default());
+            member.share(&blocks, &mut out);
+            member.store(own.clone(), &mut out);
+            member.share(&blocks, &mut out);
+            out.share(member.finish().join());
+            let mut decoder = GzDecoder::new(Vec::new());
+            decoder.write_all(&out.join()).unwrap();
+            assert!(decoder.finish().unwrap() == [&object[..], &own, &object].concat());
+        }
     }
 
     #[test]

@@ -57,6 +57,7 @@ mod samples;
 mod security;
 mod separators;
 mod services;
+mod shared_delivery;
 mod side_by_side;
 mod size_sweeps;
 mod stale_series;

@@ -12,6 +12,12 @@ pub const WATCH_CHANGES: HeaderName = HeaderName::from_static("keelson-watch-cha
 /// The only value of [`WATCH_CHANGES`]. Another rule needs another value, because earlier clients rely on this one.
 pub const RELEVANT_CHANGES: &str = "relevant";
 
+/// With the value [`SHARED_DELIVERY`], a program says that every node makes the same request. The response may then be
+/// in gzip, and a watch may be delivered in batches that omit superseded changes. Other servers ignore it.
+pub const DELIVERY: HeaderName = HeaderName::from_static("keelson-delivery");
+/// The only value of [`DELIVERY`].
+pub const SHARED_DELIVERY: &str = "shared";
+
 /// The clauses of an `Accept` header, best first. Those with the quality 0 are left out.
 pub fn accept_clauses(accept: &str) -> Vec<&str> {
     let mut ranked: Vec<(f32, &str)> = accept

@@ -125,7 +125,7 @@ fn pieces(
 }
 
 /// The JSON before a list's items.
-fn head(served: &Served, meta: &ListMeta, form: Form, variant: Variant) -> Bytes {
+pub(super) fn head(served: &Served, meta: &ListMeta, form: Form, variant: Variant) -> Bytes {
     // Upstream's lists of custom resources always have this key, and untyped clients index it.
     let has_empty_token = served.is_custom() && form.shape == Shape::Whole && meta.next.is_empty();
     let mut meta = meta_json(meta);
@@ -149,7 +149,7 @@ fn head(served: &Served, meta: &ListMeta, form: Form, variant: Variant) -> Bytes
     }
 }
 
-const FOOT: &str = "]}\n";
+pub(super) const FOOT: &str = "]}\n";
 
 /// A function that appends one of the entries in JSON.
 fn item_writer(

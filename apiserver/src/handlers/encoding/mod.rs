@@ -8,6 +8,7 @@ pub mod list;
 pub mod metadata;
 pub mod object;
 pub mod protobuf;
+pub(crate) mod shared;
 pub mod table;
 pub mod watch;
 

@@ -184,7 +184,7 @@ fn open(kind: &str, out: &mut Rope) {
     out.put(b"\",\"object\":");
 }
 
-const CLOSE: &[u8] = b"}\n";
+pub(super) const CLOSE: &[u8] = b"}\n";
 
 /// The content type of a watch.
 pub fn content_type(form: Form) -> &'static str {

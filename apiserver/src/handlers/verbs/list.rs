@@ -16,9 +16,9 @@ use crate::cache::Entry;
 use crate::cache::feed::read_entry;
 use crate::cache::resource::{Listing, Page};
 use crate::handlers::Api;
-use crate::handlers::encoding::list;
 use crate::handlers::encoding::object::respond_value;
 use crate::handlers::encoding::protobuf::ListMeta;
+use crate::handlers::encoding::{list, shared};
 use crate::limits::{
     CONVERSION_OBJECTS_MAX, CONVERSIONS_AT_ONCE, LONG_SCAN_OBJECTS, STORE_PAGE, UNREADABLE_NAMED_MAX,
 };
@@ -49,6 +49,13 @@ pub async fn serve(api: &Api, context: &Context, target: &Target) -> Result<Resp
         Err(Refusal::Expired(after)) => return expired(&after, target),
     };
     let (meta, mut listing) = meta(listing, &options, target);
+    if super::delivery::is_shared(context, target) {
+        return Ok(shared::respond(shared::list(
+            &target.served,
+            listing.entries,
+            &meta,
+        )));
+    }
     if super::pod_summary::applies(context, target) {
         listing.entries = super::pod_summary::of_all(&listing.entries).await;
     }

@@ -9,6 +9,7 @@ pub mod decode;
 pub mod delete;
 pub mod delete_collection;
 pub mod delete_options;
+mod delivery;
 pub mod get;
 mod held_back;
 pub mod list;

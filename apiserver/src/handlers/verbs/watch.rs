@@ -13,11 +13,13 @@ use rand::Rng;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::time::{Instant, Sleep};
 
+use super::delivery::{self, Batches};
 use super::list_options::ListOptions;
 use super::{Target, pod_summary, relevance};
-use crate::cache::entry::Event;
+use crate::cache::entry::{Event, EventType};
 use crate::cache::{Entry, Selection, Subscription};
 use crate::handlers::Api;
+use crate::handlers::encoding::shared::{self, Frames};
 use crate::handlers::encoding::watch::{Framer, content_type, unframe};
 use crate::handlers::streams;
 use crate::limits::{FRAME_BYTES, FRAME_COPIED_BYTES, LONG_SCAN_OBJECTS};
@@ -69,6 +71,7 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
     let mut framer = Framer::new(target.form, target.view);
     framer.drops_managed_fields = target.form.drops_managed_fields(&context.parts.headers, true);
     framer.is_beta = target.form.is_beta(&context.parts.headers, true);
+    let is_shared = subscription.is_ok() && delivery::is_shared(context, target);
     let stream = match subscription {
         Ok(mut subscription) => {
             let check = || subscription.initial.iter().try_for_each(|entry| entry.check());
@@ -79,7 +82,9 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
                     .await?;
             }
             let events = api.metrics.watches.of(&target.served.info);
-            let mut watch = Watch::new(target.served.clone(), subscription, framer, events, &options);
+            let frames = Frames::new(framer, is_shared);
+            let mut watch = Watch::new(target.served.clone(), subscription, frames, events, &options);
+            watch.batches = is_shared.then(Batches::new);
             watch.converting = converting;
             watch.summarizes = pod_summary::applies(context, target);
             let (authorizers, user) = (api.authorizers.clone(), context.user.name.clone());
@@ -99,7 +104,10 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         )?;
         return Ok(response.map(Body::wrap));
     }
-    let mut response = respond(target, &options, stream);
+    let mut response = match is_shared {
+        true => shared::respond(Body::stream(stream)),
+        false => respond(target, &options, stream),
+    };
     response.headers_mut().insert(WATCH_EPOCH, epoch.header());
     Ok(response)
 }
@@ -194,7 +202,11 @@ struct Watch {
     shown: usize,
     /// Divides the initial state and the backlog.
     pace: Pace,
-    framer: Framer,
+    frames: Frames,
+    /// Set for shared delivery.
+    batches: Option<Batches>,
+    /// Whether the last batch emptied the queue.
+    has_caught_up: bool,
     events: WatchEvents,
     bookmarks: bool,
     /// Whether the end of the initial events is still to be said.
@@ -208,15 +220,15 @@ struct Watch {
     converting: Option<Converting>,
     /// Whether pods are sent as summaries.
     summarizes: bool,
-    /// An ERROR event was sent; the watch ends.
-    has_failed: bool,
+    /// No further event may be sent, for example after an ERROR event.
+    has_ended: bool,
 }
 
 impl Watch {
     fn new(
         served: Arc<Served>,
         mut subscription: Subscription,
-        framer: Framer,
+        frames: Frames,
         events: WatchEvents,
         options: &ListOptions,
     ) -> Self {
@@ -234,8 +246,10 @@ impl Watch {
             subscription,
             shown: 0,
             pace: Pace::default(),
-            is_table: framer.shape() == Shape::Table,
-            framer,
+            is_table: frames.framer.shape() == Shape::Table,
+            frames,
+            batches: None,
+            has_caught_up: false,
             events,
             bookmarks: options.bookmarks,
             initial_end: options.bookmarks && options.send_initial_events == Some(true),
@@ -243,33 +257,38 @@ impl Watch {
             end,
             converting: None,
             summarizes: false,
-            has_failed: false,
+            has_ended: false,
         }
     }
 
     fn stream(self) -> impl Stream<Item = Rope> + Send + use<> {
         futures::stream::unfold(self, |mut watch| async move {
-            let frame = watch.next().await?;
+            let frame = watch.next().await.or_else(|| {
+                watch.has_ended = true;
+                watch.frames.finish()
+            })?;
             Some((frame, watch))
         })
     }
 
     /// The next bytes to send: at least one frame, more where more are at hand.
     async fn next(&mut self) -> Option<Rope> {
-        if self.has_failed {
+        if self.has_ended {
             return None;
         }
         if self.is_table {
-            self.framer.set_now(Timestamp::now());
+            self.frames.framer.set_now(Timestamp::now());
         }
         if let Some(ready) = self.ready().await {
             return Some(ready);
         }
         idle::announce();
-        while !self.has_failed {
+        // Events wait after most pauses, and would keep the timer from ever being polled.
+        let mut is_timer_due = self.pause().await;
+        while !self.has_ended {
             tokio::select! {
                 biased;
-                event = self.subscription.events.recv() => {
+                event = self.subscription.events.recv(), if !std::mem::take(&mut is_timer_due) => {
                     let event = event?;
                     if let Some(frame) = self.frame(event).await {
                         return Some(self.with_more(frame).await);
@@ -291,6 +310,17 @@ impl Watch {
         None
     }
 
+    /// Waits between two batches of shared delivery, at most until the next bookmark. Returns whether that is due.
+    async fn pause(&mut self) -> bool {
+        let has_caught_up = std::mem::take(&mut self.has_caught_up);
+        let Some(batches) = self.batches.as_ref().filter(|_| has_caught_up) else {
+            return false;
+        };
+        // Boxed, or every watch would keep room for a second timer.
+        let paused = Box::pin(tokio::time::timeout(batches.pause(), self.next_bookmark.as_mut()));
+        paused.await.is_ok()
+    }
+
     /// The next batch of initial objects and backlog.
     async fn ready(&mut self) -> Option<Rope> {
         let mut gathered = Rope::default();
@@ -300,7 +330,7 @@ impl Watch {
             let before = gathered.len();
             let summary = self.summarizes.then(|| pod_summary::of(entry));
             let entry = summary.as_ref().unwrap_or(entry);
-            let write = || self.framer.initial(&self.served, entry, &mut gathered);
+            let write = || self.frames.initial(&self.served, entry, &mut gathered);
             if let Err(status) = aside_for_bytes(entry.text.len(), write) {
                 gathered.share(self.fail(&status));
                 return Some(gathered);
@@ -314,15 +344,12 @@ impl Watch {
             self.subscription.initial = Arc::default();
             self.shown = 0;
             if std::mem::take(&mut self.initial_end)
-                && let Ok(frame) = self
-                    .framer
-                    .bookmark(&self.served, self.subscription.revision, true)
+                && let Some(frame) = self.bookmark_at(self.subscription.revision, true)
             {
-                self.events.sent(frame.len());
                 gathered.share(frame);
             }
             while has_room(&gathered)
-                && !self.has_failed
+                && !self.has_ended
                 && let Some(event) = self.subscription.backlog.pop()
             {
                 if let Some(frame) = self.frame(event).await {
@@ -351,25 +378,35 @@ impl Watch {
         }
         self.sent_revision = self.sent_revision.max(event.revision);
         if self.subscription.is_progress(&event) {
-            let frame = self.framer.bookmark(&self.served, self.sent_revision, false).ok();
-            return frame
-                .filter(|_| self.bookmarks)
-                .inspect(|frame| self.events.sent(frame.len()));
+            return self.bookmark_at(self.sent_revision, false);
         }
         let kind = self.selection.event(&event)?;
+        if self.batches.is_some() && kind == EventType::Modified && self.subscription.has_later(&event) {
+            return None;
+        }
         if self.summarizes {
             event = event.summary(pod_summary::of);
         }
-        let frame = self.framer.event(&self.served, &event, kind);
+        let frame = self.frames.event(&self.served, &event, kind);
         let frame = frame.unwrap_or_else(|status| Some(self.fail_at_event(status)))?;
+        self.events.sent(frame.len());
+        Some(frame)
+    }
+
+    /// `None` if the client takes no bookmarks.
+    fn bookmark_at(&mut self, revision: i64, initial_end: bool) -> Option<Bytes> {
+        if !self.bookmarks {
+            return None;
+        }
+        let frame = self.frames.bookmark(&self.served, revision, initial_end)?;
         self.events.sent(frame.len());
         Some(frame)
     }
 
     /// The ERROR event with which the watch ends.
     fn fail(&mut self, status: &Status) -> Bytes {
-        self.has_failed = true;
-        self.framer.error(status)
+        self.has_ended = true;
+        self.frames.error(status)
     }
 
     /// 410 makes every client list again. After any other error some would resume into the same event for ever.
@@ -381,13 +418,14 @@ impl Watch {
     async fn with_more(&mut self, first: Bytes) -> Rope {
         let mut gathered = Rope::from(first);
         while has_room(&gathered)
-            && !self.has_failed
+            && !self.has_ended
             && let Ok(event) = self.subscription.events.try_recv()
         {
             if let Some(frame) = self.frame(event).await {
                 gathered.share(frame);
             }
         }
+        self.has_caught_up = has_room(&gathered);
         gathered
     }
 
@@ -402,7 +440,7 @@ impl Watch {
                     if let Some(frame) = self.frame(event).await {
                         gathered.share(frame);
                     }
-                    if self.has_failed {
+                    if self.has_ended {
                         return Some(gathered);
                     }
                 }
@@ -411,8 +449,7 @@ impl Watch {
         };
         if end == TryRecvError::Empty {
             self.sent_revision = self.sent_revision.max(revision);
-            if let Ok(frame) = self.framer.bookmark(&self.served, self.sent_revision, false) {
-                self.events.sent(frame.len());
+            if let Some(frame) = self.bookmark_at(self.sent_revision, false) {
                 gathered.share(frame);
             }
         }
@@ -467,8 +504,16 @@ mod tests {
         };
         let subscription = served.hub.cache.watch(None, &options.selection).unwrap();
         let events = Watches::new(&keelson_base::metrics::Registry::default()).of(&served.info);
-        let framer = Framer::new(Form::PLAIN, view);
-        Watch::new(served.clone(), subscription, framer, events, &options)
+        let frames = Frames::new(Framer::new(Form::PLAIN, view), false);
+        Watch::new(served.clone(), subscription, frames, events, &options)
+    }
+
+    fn change(served: &Served, revision: i64) -> Change {
+        Change {
+            key: "n/a".to_owned(),
+            revision,
+            entry: served.hub.entry("n/a", MAP.as_bytes(), revision),
+        }
     }
 
     fn text(rope: Option<Rope>) -> String {
@@ -477,14 +522,24 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn shared_watch_ends_on_time_although_events_always_wait() {
+        let registry = Registry::new(&Progress::start(Etcd::nowhere(), "/progress"));
+        let served = registry.find("", "v1", "configmaps").unwrap();
+        let mut watch = watch(&served);
+        watch.batches = Some(Batches::new());
+        served.hub.cache.apply(vec![change(&served, 1)]);
+        assert!(text(watch.next().await).contains("ADDED"));
+        served.hub.cache.apply(vec![change(&served, 2)]);
+        watch.end = Instant::now() - Duration::from_secs(1);
+        watch.next_bookmark.as_mut().reset(watch.end);
+        assert!(watch.next().await.is_none());
+    }
+
+    #[tokio::test]
     async fn no_bookmark_covers_changes_that_found_no_room() {
         let registry = Registry::new(&Progress::start(Etcd::nowhere(), "/progress"));
         let served = registry.find("", "v1", "configmaps").unwrap();
-        let change = |revision| Change {
-            key: "n/a".to_owned(),
-            revision,
-            entry: served.hub.entry("n/a", MAP.as_bytes(), revision),
-        };
+        let change = |revision| change(&served, revision);
         let mut watch = watch(&served);
         served.hub.cache.apply(vec![change(1)]);
         let frames = text(watch.bookmark().await);
