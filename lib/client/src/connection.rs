@@ -12,14 +12,15 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant, SystemTime};
 
-use http::{HeaderValue, Request, Response, Uri};
+use http::{HeaderValue, Method, Request, Response, Uri};
 use hyper::rt::Timer;
-use hyper_rustls::HttpsConnector;
+use hyper_rustls::{DefaultServerNameResolver, FixedServerNameResolver, HttpsConnector, ResolveServerName};
 use hyper_util::client::legacy::{Client as HyperClient, Error as HyperError};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use keelson_base::dial::Connector;
+use keelson_base::headers::{DELIVERY, SHARED_DELIVERY};
 use keelson_base::listener::{HEADER_LIST_BYTES_MAX, HEADERS_MAX};
-use keelson_base::tls::{self, ServerRoots};
+use keelson_base::tls::{self, LOW_PRIORITY_PROTOCOL, ServerRoots};
 use kube::client::{Body, ClientBuilder, ConfigExt, RustlsTlsError};
 use parking_lot::Mutex;
 use tower::{Service, ServiceBuilder};
@@ -27,6 +28,8 @@ use tower::{Service, ServiceBuilder};
 use crate::config::{certificate_files, with_current_certificate};
 pub use crate::config::{load_config, load_config_at};
 use crate::distant_times::{self, Mended};
+use crate::gzip::Decompressed;
+use crate::shared_dial::SharedDial;
 use crate::token_file::TokenFile;
 use crate::watch_epochs::Epochs;
 use crate::watch_spreading::{Placed, Slot, Watches};
@@ -90,6 +93,20 @@ pub fn connect_config(config: kube::Config, user_agent: &str) -> Result<kube::Cl
     Connection::new(config, user_agent)?.client(None)
 }
 
+/// As [`connect_config`], for a program that runs on every node and can wait for the API server longer than a kubelet.
+///
+/// Keelson's server completes its handshakes after those of other clients. Its watches of all Nodes or EndpointSlices may
+/// lag by a few seconds in a large cluster, and then omit the versions that later ones have replaced.
+pub fn connect_node_program(config: kube::Config, user_agent: &str) -> Result<kube::Client, ConnectError> {
+    Connection::with_role(config, user_agent, Role::NodeProgram)?.client(None)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Ordinary,
+    NodeProgram,
+}
+
 /// The value of an Authorization header that changes while clients use it.
 pub type Token = Arc<Mutex<HeaderValue>>;
 
@@ -103,11 +120,15 @@ pub struct Connection {
 impl Connection {
     /// Does not connect yet; for use with tokens `config` should name no client certificate, which would win.
     pub fn new(config: kube::Config, user_agent: &str) -> Result<Self, ConnectError> {
+        Self::with_role(config, user_agent, Role::Ordinary)
+    }
+
+    fn with_role(config: kube::Config, user_agent: &str, role: Role) -> Result<Self, ConnectError> {
         keelson_base::tls::install_provider();
         let agent =
             HeaderValue::from_str(user_agent).map_err(|_| ConnectError::UserAgent(user_agent.to_owned()))?;
         Ok(Self {
-            transport: Transport::new(config)?,
+            transport: Transport::new(config, role)?,
             agent,
         })
     }
@@ -152,7 +173,8 @@ impl Connection {
     }
 }
 
-type Pool = HyperClient<HttpsConnector<Connector>, Body>;
+type Pool = HyperClient<SharedDial<HttpsConnector<Connector>>, Body>;
+type Answer = Response<Mended<Decompressed<Placed>>>;
 
 /// The connection pool, replaced when its certificate files change.
 #[derive(Clone)]
@@ -162,6 +184,7 @@ struct Transport {
 
 struct Shared {
     config: kube::Config,
+    role: Role,
     files: Vec<PathBuf>,
     /// Guards the choice of the pool; held for a clone, or while the files are read again.
     current: Mutex<Current>,
@@ -177,10 +200,10 @@ struct Current {
 }
 
 impl Transport {
-    fn new(config: kube::Config) -> Result<Self, ConnectError> {
+    fn new(config: kube::Config, role: Role) -> Result<Self, ConnectError> {
         let files = certificate_files(&config.auth_info);
         let current = Current {
-            pools: vec![pool(&config)?],
+            pools: vec![pool(&config, role)?],
             watched: Watches::default(),
             modified: modified(&files),
             checked: Instant::now(),
@@ -188,6 +211,7 @@ impl Transport {
         Ok(Self {
             shared: Arc::new(Shared {
                 config,
+                role,
                 files,
                 current: Mutex::new(current),
                 epochs: Mutex::default(),
@@ -202,7 +226,7 @@ impl Transport {
             current.checked = Instant::now();
             let modified = modified(&shared.files);
             if modified != current.modified {
-                match pool(&shared.config) {
+                match pool(&shared.config, shared.role) {
                     Ok(pool) => {
                         tracing::info!("client certificate changed; connecting with the new one");
                         current.pools = vec![pool];
@@ -215,16 +239,16 @@ impl Transport {
                 }
             }
         }
-        current.choose(request, &shared.config)
+        current.choose(request, shared)
     }
 }
 
 impl Current {
-    fn choose(&mut self, request: &Request<Body>, config: &kube::Config) -> (Pool, Option<Slot>) {
+    fn choose(&mut self, request: &Request<Body>, shared: &Shared) -> (Pool, Option<Slot>) {
         let slot = selection::is_watch(request.uri()).then(|| self.watched.open());
         let at = slot.as_ref().map_or(0, |slot| slot.connection);
         while self.pools.len() <= at {
-            match pool(config) {
+            match pool(&shared.config, shared.role) {
                 Ok(pool) => self.pools.push(pool),
                 Err(error) => {
                     tracing::warn!(
@@ -240,9 +264,9 @@ impl Current {
 }
 
 impl Service<Request<Body>> for Transport {
-    type Response = Response<Mended<Placed>>;
+    type Response = Answer;
     type Error = HyperError;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Mended<Placed>>, HyperError>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = Result<Answer, HyperError>> + Send>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), HyperError>> {
         Poll::Ready(Ok(()))
@@ -250,6 +274,11 @@ impl Service<Request<Body>> for Transport {
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let shared = self.shared.clone();
+        let is_shared = shared.role == Role::NodeProgram && request.method() == Method::GET;
+        if is_shared {
+            let value = HeaderValue::from_static(SHARED_DELIVERY);
+            request.headers_mut().insert(DELIVERY, value);
+        }
         let watch = shared.epochs.lock().prepare(&mut request);
         let ((pool, slot), start) = (self.pool(&request), Instant::now());
         let (method, is_typed) = (request.method().clone(), distant_times::is_typed(&request));
@@ -261,8 +290,9 @@ impl Service<Request<Body>> for Transport {
             }
             let code = answer.as_ref().ok().map(|answer| answer.status().as_u16());
             metrics::answered(&method, &host.unwrap_or_default(), code, start.elapsed());
+            let answer = answer?.map(|body| Placed::new(body, slot));
             Ok(Mended::response(
-                answer?.map(|body| Placed::new(body, slot)),
+                Decompressed::response(answer, is_shared),
                 is_typed,
             ))
         })
@@ -276,26 +306,15 @@ fn modified(files: &[PathBuf]) -> Vec<Option<SystemTime>> {
         .collect()
 }
 
-fn pool(config: &kube::Config) -> Result<Pool, ConnectError> {
-    pool_with_clock(config, TokioTimer::new())
+fn pool(config: &kube::Config, role: Role) -> Result<Pool, ConnectError> {
+    pool_with_clock(config, role, TokioTimer::new())
 }
 
 fn pool_with_clock(
     config: &kube::Config,
+    role: Role,
     clock: impl Timer + Clone + Send + Sync + 'static,
 ) -> Result<Pool, ConnectError> {
-    let mut builder = hyper_rustls::HttpsConnectorBuilder::new()
-        .with_tls_config(tls_config(config)?)
-        .https_or_http();
-    if let Some(name) = &config.tls_server_name {
-        let parsed = name
-            .clone()
-            .try_into()
-            .map_err(|_| ConnectError::ServerName(name.clone()))?;
-        builder = builder.with_server_name_resolver(hyper_rustls::FixedServerNameResolver::new(parsed));
-    }
-    let tcp = Connector::new(limits::CONNECT_TIMEOUT);
-    let connector = builder.enable_all_versions().wrap_connector(tcp);
     let mut client = HyperClient::builder(TokioExecutor::new());
     client
         .timer(TokioTimer::new())
@@ -310,7 +329,25 @@ fn pool_with_clock(
             .http2_keep_alive_timeout(limits::PING_TIMEOUT)
             .http2_max_send_buf_size(64 * 1024);
     }
-    Ok(client.build(connector))
+    Ok(client.build(SharedDial::new(connector(config, role)?)))
+}
+
+fn connector(config: &kube::Config, role: Role) -> Result<HttpsConnector<Connector>, ConnectError> {
+    let mut tls = tls_config(config)?;
+    tls.alpn_protocols = vec![b"h2".into(), b"http/1.1".into()];
+    if role == Role::NodeProgram {
+        tls.alpn_protocols.push(LOW_PRIORITY_PROTOCOL.into());
+    }
+    let names: Arc<dyn ResolveServerName + Send + Sync> = match &config.tls_server_name {
+        Some(name) => {
+            let parsed = name.clone().try_into();
+            let parsed = parsed.map_err(|_| ConnectError::ServerName(name.clone()))?;
+            Arc::new(FixedServerNameResolver::new(parsed))
+        }
+        None => Arc::new(DefaultServerNameResolver::default()),
+    };
+    let tcp = Connector::new(limits::CONNECT_TIMEOUT);
+    Ok(HttpsConnector::new(tcp, tls, false, names))
 }
 
 /// kube loads the client's certificate. The server is verified as in all other clients.
@@ -346,129 +383,4 @@ fn is_https(url: &Uri) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::convert::Infallible;
-
-    use hyper::rt::Sleep;
-    use hyper::server::conn::http2;
-    use hyper_util::client::legacy::connect::HttpInfo;
-    use hyper_util::rt::TokioIo;
-    use tokio::net::TcpListener;
-    use tokio_rustls::rustls::ServerConfig;
-
-    use super::*;
-
-    #[derive(Clone)]
-    struct ManualClock(Arc<Mutex<Instant>>);
-
-    impl Timer for ManualClock {
-        fn sleep(&self, duration: Duration) -> Pin<Box<dyn Sleep>> {
-            TokioTimer::new().sleep(duration)
-        }
-
-        fn sleep_until(&self, deadline: Instant) -> Pin<Box<dyn Sleep>> {
-            TokioTimer::new().sleep_until(deadline)
-        }
-
-        fn now(&self) -> Instant {
-            *self.0.lock()
-        }
-    }
-
-    /// Starts a server with a certificate as `openssl req -x509` makes it. Returns its URL and that certificate.
-    async fn start_server() -> (String, rcgen::Certificate) {
-        keelson_base::tls::install_provider();
-        let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
-        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
-        let certificate = params.self_signed(&key).unwrap();
-        let mut tls = ServerConfig::builder_with_provider(keelson_base::tls::provider())
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_no_client_auth()
-            .with_single_cert(vec![certificate.der().clone()], key.into())
-            .unwrap();
-        tls.alpn_protocols.push(b"h2".into());
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("https://{}", listener.local_addr().unwrap());
-        tokio::spawn(serve_http2(listener, Arc::new(tls).into()));
-        (url, certificate)
-    }
-
-    async fn get(config: &kube::Config) -> Result<(), HyperError> {
-        let request = Request::get(config.cluster_url.clone()).body(Body::empty());
-        pool(config).unwrap().request(request.unwrap()).await.map(drop)
-    }
-
-    async fn serve_http2(listener: TcpListener, acceptor: tokio_rustls::TlsAcceptor) {
-        while let Ok((tcp, _)) = listener.accept().await {
-            let Ok(stream) = acceptor.accept(tcp).await.map(TokioIo::new) else {
-                continue;
-            };
-            let respond = |_| async { Ok::<_, Infallible>(Response::new(String::new())) };
-            let service = hyper::service::service_fn(respond);
-            tokio::spawn(http2::Builder::new(TokioExecutor::new()).serve_connection(stream, service));
-        }
-    }
-
-    #[tokio::test]
-    async fn renews_a_watch_on_the_same_connection() {
-        const WATCH_TIMEOUT: Duration = Duration::from_secs(295);
-        let (url, _) = start_server().await;
-        let mut config = kube::Config::new(url.parse().unwrap());
-        config.accept_invalid_certs = true;
-        let clock = ManualClock(Arc::new(Mutex::new(Instant::now())));
-        let pool = pool_with_clock(&config, clock.clone()).unwrap();
-        let local_address = async || {
-            let request = Request::get(&url).body(Body::empty()).unwrap();
-            let response = pool.request(request).await.unwrap();
-            response.extensions().get::<HttpInfo>().unwrap().local_addr()
-        };
-        let first = local_address().await;
-        for _ in 0..5 {
-            *clock.0.lock() += WATCH_TIMEOUT;
-            assert_eq!(local_address().await, first);
-        }
-    }
-
-    #[tokio::test]
-    async fn accepts_a_server_whose_certificate_is_the_ca() {
-        let ((url, own), (_, other)) = (start_server().await, start_server().await);
-        let mut config = kube::Config::new(url.parse().unwrap());
-        config.root_cert = Some(vec![other.der().to_vec()]);
-        assert!(get(&config).await.is_err());
-        config.root_cert = Some(vec![own.der().to_vec()]);
-        get(&config).await.unwrap();
-
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), own.pem()).unwrap();
-        (config.root_cert, config.root_cert_file) = (None, Some(file.path().to_owned()));
-        get(&config).await.unwrap();
-        config.tls_server_name = Some("other.test".to_owned());
-        assert!(get(&config).await.is_err());
-    }
-
-    /// Runs itself again in a process that finds no system CA.
-    #[tokio::test]
-    async fn needs_system_roots_only_to_verify_a_server() {
-        if std::env::var_os("SSL_CERT_FILE").is_none_or(|file| file != "/dev/null") {
-            let child = std::process::Command::new(std::env::current_exe().unwrap())
-                .arg("needs_system_roots_only_to_verify_a_server")
-                .env("SSL_CERT_FILE", "/dev/null")
-                .env_remove("SSL_CERT_DIR")
-                .output();
-            let report = String::from_utf8(child.unwrap().stdout).unwrap();
-            return assert!(report.contains("ok. 1 passed"), "{report}");
-        }
-        let (url, _) = start_server().await;
-        assert!(pool(&kube::Config::new("http://127.0.0.1:1".parse().unwrap())).is_ok());
-        let mut config = kube::Config::new(url.parse().unwrap());
-        let text = keelson_base::error::chain(&get(&config).await.unwrap_err());
-        assert!(
-            text.contains("the system has no trusted CA certificates"),
-            "{text}"
-        );
-        config.accept_invalid_certs = true;
-        get(&config).await.unwrap();
-    }
-}
+mod tests;

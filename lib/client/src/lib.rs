@@ -18,6 +18,7 @@ mod distant_times;
 pub mod election;
 pub mod events;
 pub mod fair_queue;
+mod gzip;
 pub mod informer;
 mod limits;
 mod managed_fields;
@@ -28,6 +29,7 @@ pub mod recent_specs;
 mod relevant_changes;
 mod selection;
 pub mod set_aside;
+mod shared_dial;
 pub mod store;
 pub mod subscription;
 mod token_file;
@@ -36,7 +38,10 @@ pub mod watch_failures;
 mod watch_spreading;
 pub mod watcher;
 
-pub use connection::{ConnectError, Connection, Token, connect, connect_config, load_config, load_config_at};
+pub use connection::{
+    ConnectError, Connection, Token, connect, connect_config, connect_node_program, load_config,
+    load_config_at,
+};
 pub use events::{EventType, Recorder};
 pub use informer::{Cache, Informer, Informers, Object, Progress, informer};
 pub use managed_fields::without_managed_fields;

@@ -28,6 +28,10 @@ pub const EVENT_RETRY_STEP: Duration = Duration::from_millis(500);
 pub const EVENT_KEYS_MAX: usize = 4096;
 /// How long establishing a TCP connection may take.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long that and the TLS handshake may take together. A server that stops answering later is given up as soon.
+pub(crate) const DIAL_TIMEOUT: Duration = PING_AFTER_IDLE.saturating_add(PING_TIMEOUT);
+/// How long a request waits for the pool to give it the connection that another request has just opened.
+pub(crate) const POOL_HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Quiet time after which an HTTP/2 connection is pinged (client-go: 30 s).
 pub const PING_AFTER_IDLE: Duration = Duration::from_secs(30);
 /// How long the answer to a ping may take (client-go: 15 s).
