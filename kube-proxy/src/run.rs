@@ -59,7 +59,7 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     let user_agent = concat!("kube-proxy/", env!("CARGO_PKG_VERSION"));
     let (kubeconfig, master) = (flags.kubeconfig.as_deref(), flags.master.as_deref());
     let config = keelson_client::load_config_at(kubeconfig, master).await?;
-    let client = keelson_client::connect_config(config, user_agent)?;
+    let client = keelson_client::connect_node_program(config, user_agent)?;
     keelson_client::metrics::register(&registry);
     serve(&flags, &health, &registry, &shutdown).await?;
     keelson_base::notify::ready();

@@ -20,7 +20,10 @@ use crate::objects::watch_nodes;
 pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
     let user_agent = format!("{COMPONENT}/{}", env!("CARGO_PKG_VERSION"));
     let config = keelson_client::load_config_at(flags.kubeconfig.as_deref(), flags.master.as_deref()).await?;
-    let client = keelson_client::connect_config(config, &user_agent)?;
+    let client = match has_controllers(&flags) {
+        true => keelson_client::connect_config(config, &user_agent)?,
+        false => keelson_client::connect_node_program(config, &user_agent)?,
+    };
     let recorder = Recorder::new(client.clone(), COMPONENT, flags.node_name.as_deref());
     let informers = start_informers(&flags, client);
 

@@ -40,7 +40,8 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> Result<()> {
     let domain = format!("{}.", flags.cluster_domain.trim_end_matches('.'));
     let domain = Name::from_ascii(&domain).with_context(|| format!("--cluster-domain {domain}"))?;
     let user_agent = concat!("cluster-dns/", env!("CARGO_PKG_VERSION"));
-    let client = keelson_client::connect(flags.kubeconfig.as_deref(), user_agent).await?;
+    let config = keelson_client::load_config(flags.kubeconfig.as_deref()).await?;
+    let client = keelson_client::connect_node_program(config, user_agent)?;
     let watched = Watched::default();
     watched.start(&client, &format!("{SERVICE}-{node}"));
 

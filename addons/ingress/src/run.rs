@@ -94,7 +94,8 @@ pub(crate) async fn run_with(
     controller_metrics: Option<SocketAddr>,
     shutdown: Shutdown,
 ) -> anyhow::Result<()> {
-    let client = keelson_client::connect(flags.kubeconfig.as_deref(), USER_AGENT).await?;
+    let config = keelson_client::load_config(flags.kubeconfig.as_deref()).await?;
+    let client = keelson_client::connect_node_program(config, USER_AGENT)?;
     let registry = Registry::default();
     let shared = Arc::new(Shared::new(&flags, &registry)?);
     shared.clone().register_certificate_metrics(&registry);

@@ -32,7 +32,8 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
     std::fs::create_dir_all(&flags.state_dir)
         .with_context(|| format!("--state-dir: cannot create {}", flags.state_dir.display()))?;
     let user_agent = format!("{PROGRAM}/{}", env!("CARGO_PKG_VERSION"));
-    let client = keelson_client::connect(flags.kubeconfig.as_deref(), &user_agent).await?;
+    let config = keelson_client::load_config(flags.kubeconfig.as_deref()).await?;
+    let client = keelson_client::connect_node_program(config, &user_agent)?;
     let registry = Registry::default();
     let metrics = Metrics::new(&registry);
     if flags.metrics_port != 0 {

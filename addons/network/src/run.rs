@@ -85,7 +85,8 @@ async fn serve(command: &CommandLine, changed: &Arc<Notify>, ready: &Readiness) 
     sysctl::prepare(&flags.cluster_cidr, &holds).await?;
     let enforcer = Enforcer::new(flags, &name, &command.ingress_user).await?;
     let user_agent = concat!("keelson-network/", env!("CARGO_PKG_VERSION"));
-    let client = keelson_client::connect(flags.kubeconfig.as_deref(), user_agent).await?;
+    let config = keelson_client::load_config(flags.kubeconfig.as_deref()).await?;
+    let client = keelson_client::connect_node_program(config, user_agent)?;
     let client = keelson_client::relevant_changes_only(client);
     let nodes = informer_trimmed(Api::all(client.clone()), watcher::Config::default(), trim);
     let recorder = Recorder::new(client.clone(), "keelson-network", Some(&name));

@@ -29,7 +29,8 @@ pub async fn run(flags: Flags, shutdown: Shutdown) -> anyhow::Result<()> {
         "--data-dir must be an absolute path"
     );
     let user_agent = format!("{PROGRAM}/{}", env!("CARGO_PKG_VERSION"));
-    let client = keelson_client::connect(flags.kubeconfig.as_deref(), &user_agent).await?;
+    let config = keelson_client::load_config(flags.kubeconfig.as_deref()).await?;
+    let client = keelson_client::connect_node_program(config, &user_agent)?;
     let informers = Informers::new(client.clone());
     let recorder = Recorder::new(client.clone(), PROGRAM, Some(&flags.node_name));
     let registry = Registry::default();

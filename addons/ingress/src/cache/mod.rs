@@ -98,7 +98,7 @@ impl<K: Kind> Cache<K> {
             kind,
             definition,
             contents: RwLock::new(Contents::new(settings.clone())),
-            client: client.clone(),
+            client: keelson_client::without_managed_fields(client.clone()),
             field_selector,
             observers: Mutex::new(vec![Arc::downgrade(changes)]),
             synced: watch::Sender::new(false),
