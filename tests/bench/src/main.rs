@@ -6,6 +6,10 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use keelson_bench::{api, chain, listeners, rest, scale, start, store, tenants};
 
+/// With glibc's allocator, simulated workers need much more of the CPU time that they share with the servers.
+#[global_allocator]
+static ALLOCATOR: keelson_allocator::Allocator = keelson_allocator::Allocator;
+
 /// Measures a cluster.
 #[derive(Parser)]
 struct Cli {

@@ -43,6 +43,8 @@ pub struct Cluster {
     tls: Arc<ClientConfig>,
     /// The number of the simulated worker that connects.
     worker: Option<u32>,
+    /// Whether it asks for a handshake of low priority and for shared delivery.
+    pub is_node_program: bool,
 }
 
 impl Cluster {
@@ -62,16 +64,23 @@ impl Cluster {
             name: ServerName::try_from(name).context("the server's name")?,
             tls: Arc::new(tls),
             worker: None,
+            is_node_program: false,
         })
     }
 
     /// The same cluster as a program on a worker reaches it. Without `tls`, it keeps these credentials.
-    pub fn for_worker(&self, number: usize, tls: Option<ClientConfig>) -> Self {
+    pub fn for_worker(&self, number: usize, tls: Option<ClientConfig>, is_node_program: bool) -> Self {
+        let mut tls = tls.map_or_else(|| self.tls.clone(), Arc::new);
+        if is_node_program {
+            let protocols = &mut Arc::make_mut(&mut tls).alpn_protocols;
+            protocols.push(keelson_base::tls::LOW_PRIORITY_PROTOCOL.to_vec());
+        }
         Self {
             address: self.address.clone(),
             name: self.name.clone(),
-            tls: tls.map_or_else(|| self.tls.clone(), Arc::new),
+            tls,
             worker: Some(number as u32),
+            is_node_program,
         }
     }
 
@@ -82,6 +91,7 @@ impl Cluster {
             name: self.name.clone(),
             tls: Arc::new(keelson_base::any_server_config(None)?),
             worker: self.worker,
+            is_node_program: false,
         })
     }
 

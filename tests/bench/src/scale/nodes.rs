@@ -12,14 +12,15 @@ mod registration;
 mod watch;
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use serde_json::{Value, json};
+use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 
 use self::authority::Authority;
@@ -40,6 +41,16 @@ const IDLE_WRITES_MAX: usize = 20;
 const FILES_RESERVED: usize = 800;
 /// Workers that are completed before their watches are awaited.
 const BATCH: usize = 100;
+
+/// The add-ons have their own thread. A real kubelet never waits for the programs of a thousand other nodes either.
+static ADD_ONS: LazyLock<Runtime> = LazyLock::new(|| {
+    let built = Builder::new_multi_thread()
+        .worker_threads(1)
+        .thread_name("add-ons")
+        .enable_all()
+        .build();
+    built.expect("a thread can be started")
+});
 
 pub struct Nodes {
     /// The node whose Lease the agents read.
@@ -128,7 +139,8 @@ impl Nodes {
             .authority
             .as_ref()
             .map(|authority| authority.client(&program.user(&node), program.group));
-        let cluster = self.cluster.for_worker(number, tls.transpose()?);
+        let is_node_program = program.role == Role::AddOn;
+        let cluster = self.cluster.for_worker(number, tls.transpose()?, is_node_program);
         let phase = number as f64 / self.count as f64;
         Ok(Arc::new(Link::new(cluster, self.tally.clone(), node, phase)))
     }
@@ -160,11 +172,9 @@ impl Nodes {
     }
 
     fn watch(&mut self, link: &Arc<Link>, program: &Program) {
-        self.tally
-            .unopened
-            .fetch_add(program.watches.len(), Ordering::Relaxed);
+        let _entered = (program.role == Role::AddOn).then(|| ADD_ONS.enter());
         for watched in program.watches {
-            self.tasks.spawn(Watch::new(link.clone(), *watched).follow(true));
+            self.tasks.spawn(Watch::new(link.clone(), *watched).follow());
         }
     }
 
@@ -176,9 +186,14 @@ impl Nodes {
                 refused < BATCH,
                 "{refused} connections of {workers} workers were refused"
             );
-            Ok(tally.unopened.load(Ordering::Relaxed) == 0)
+            Ok(self.unopened_watches() == 0)
         })
         .await
+    }
+
+    /// Watches that have not been opened since they began or broke.
+    pub fn unopened_watches(&self) -> usize {
+        self.tally.unopened.load(Ordering::Relaxed)
     }
 
     /// Running pods.

@@ -79,6 +79,8 @@ impl Programs {
 struct Process {
     command: Command,
     child: Child,
+    /// The CPU time of the children before this one.
+    earlier_cpu_us: u64,
 }
 
 impl Drop for Process {
@@ -196,7 +198,11 @@ impl Plane {
                 .spawn()
                 .with_context(|| format!("cannot start {}", NAMES[index]))?;
             let pid = child.id();
-            plane.processes.push(Process { command, child });
+            plane.processes.push(Process {
+                command,
+                child,
+                earlier_cpu_us: 0,
+            });
             cgroup.map(|cgroup| cgroup.add(pid)).transpose()?;
             if index != STORE {
                 plane.wait_ready().await?;
@@ -305,8 +311,11 @@ impl Plane {
 
     /// Kills the API server. As under systemd, every process that ends before it is ready again is restarted.
     pub async fn restart_api_server(&mut self) -> anyhow::Result<()> {
-        self.processes[API_SERVER].child.kill()?;
-        self.processes[API_SERVER].child.wait()?;
+        let server = &mut self.processes[API_SERVER];
+        server.earlier_cpu_us += cpu_us(server.child.id())?;
+        server.child.kill()?;
+        server.child.wait()?;
+        server.child = server.command.spawn()?;
         until("the API server is ready", async || {
             self.restart_ended()?;
             Ok(self.is_ready().await)
@@ -316,8 +325,11 @@ impl Plane {
 
     pub fn restart_ended(&mut self) -> anyhow::Result<()> {
         for (process, name) in self.processes.iter_mut().zip(NAMES) {
+            // Once it is reaped, its time cannot be read.
+            let used_us = cpu_us(process.child.id()).unwrap_or(0);
             if process.child.try_wait()?.is_some() {
                 println!("restarting {name}");
+                process.earlier_cpu_us += used_us;
                 process.child = process.command.spawn()?;
             }
         }
@@ -327,7 +339,7 @@ impl Plane {
     pub fn cpu_ms(&self) -> anyhow::Result<PerProcess> {
         self.processes
             .iter()
-            .map(|process| Ok(cpu_us(process.child.id())? as f64 / 1000.0))
+            .map(|process| Ok((process.earlier_cpu_us + cpu_us(process.child.id())?) as f64 / 1000.0))
             .collect()
     }
 

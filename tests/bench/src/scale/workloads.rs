@@ -1,20 +1,21 @@
 //! Long runs on one control plane whose pods belong to Deployments.
 
-use std::ops::Range;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use clap::Args;
+use futures::future::maybe_done;
 use serde_json::json;
 
 use super::nodes::{self, Incidents, Nodes};
-use super::plane::{Plane, Programs};
+use super::plane::{NAMES, PerProcess, Plane, Programs};
 use super::watches::Watches;
 use super::{median, samples, until};
 use crate::api::connection::Connection;
 use crate::api::load::{millis, percentile};
 use crate::api::{fill, objects};
+use crate::processes::cpu_us;
 
 const WORKERS: usize = 5_000;
 const PODS_PER_WORKER: usize = 30;
@@ -34,9 +35,6 @@ pub struct Capacity {
     /// Running pods, rounded up to hundreds [default: 30 for each worker]
     #[arg(long)]
     pods: Option<usize>,
-    /// Give the rolled Deployments Services too, so that each step of a rollout goes to three programs of every worker
-    #[arg(long)]
-    roll_services: bool,
     /// Rollouts and restarts on the filled cluster
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
@@ -66,12 +64,10 @@ fn collection(number: usize) -> String {
     )
 }
 
-/// The Deployments with a number in `served` get a Service.
 async fn populate(
     plane: &mut Plane,
     nodes: usize,
     deployments: usize,
-    served: Range<usize>,
     variety: objects::Variety,
 ) -> anyhow::Result<Nodes> {
     let bench = plane.connect().await?;
@@ -84,13 +80,11 @@ async fn populate(
         let name = format!("app-{number}");
         let pod = variety.pod(&name, number);
         let core = format!("/api/v1/namespaces/{}", objects::namespace(number));
-        let mut application = vec![
+        let application = [
             (collection(number), samples::deployment(&pod, REPLICAS)),
             (format!("{core}/secrets"), samples::helm_release(&name)),
+            (format!("{core}/services"), samples::service(&pod)),
         ];
-        if served.contains(&number) {
-            application.push((format!("{core}/services"), samples::service(&pod)));
-        }
         for (path, object) in application {
             bench.connections[0]
                 .ensure(&path, objects::bytes(&object))
@@ -161,23 +155,19 @@ pub async fn capacity(programs: &Programs, options: &Capacity) -> anyhow::Result
     let mut plane = Plane::start(&first).await?;
     plane.upgrade_api_server(programs)?;
     let rolled = deployments.min(ROLLED);
-    let served = if options.roll_services { 0 } else { rolled };
-    let mut nodes = populate(
-        &mut plane,
-        workers,
-        deployments,
-        served..deployments,
-        options.variety,
-    )
-    .await?;
+    let mut nodes = populate(&mut plane, workers, deployments, options.variety).await?;
     report("while filling", nodes.take_incidents());
     // An earlier release may not admit the connections of complete workers.
     if options.old_api_server.is_some() {
-        restart(&mut plane, 0).await?;
+        restart(&mut plane, &nodes, 0).await?;
         report("in the first upgrade", nodes.take_incidents());
     }
+    let cost = Cost::start(&plane)?;
     nodes.complete().await?;
+    println!("first lists read {}", cost.since(&plane)?);
+    let cost = Cost::start(&plane)?;
     observe(&mut plane).await?;
+    println!("idle workers observed {}", cost.since(&plane)?);
     report("while the workers connect and idle", nodes.take_incidents());
     println!("complete workers: {}", plane.usage()?);
 
@@ -186,7 +176,7 @@ pub async fn capacity(programs: &Programs, options: &Capacity) -> anyhow::Result
         roll_many(&plane, &nodes, rolled, 2 * round).await?;
         report("in the rollout", nodes.take_incidents());
         let memory_mib = plane.memory_mib()?.iter().sum::<f64>();
-        let [ready_s, rolled_s] = restart(&mut plane, 2 * round + 1).await?;
+        let [ready_s, rolled_s] = restart(&mut plane, &nodes, 2 * round + 1).await?;
         observe(&mut plane).await?;
         report("since the kill", nodes.take_incidents());
         rounds.push([memory_mib, ready_s, rolled_s]);
@@ -195,11 +185,43 @@ pub async fn capacity(programs: &Programs, options: &Capacity) -> anyhow::Result
         [0, 1, 2].map(|index| median(rounds.iter().map(|round| round[index]).collect()));
     println!("medians: {memory_mib:.0} MiB, ready after {ready_s:.1} s, next rollout after {rolled_s:.1} s");
     println!(
-        "{} nodes were marked NotReady: {}",
+        "{} nodes were marked NotReady, and {} pods run: {}",
         nodes::unready(&plane).await?,
+        nodes.pods(),
         plane.usage()?
     );
     Ok(())
+}
+
+/// The time and the CPU time at the start of a phase. The latter shows whether the simulated workers are the limit.
+struct Cost {
+    began: Instant,
+    plane_ms: PerProcess,
+    own_us: u64,
+}
+
+impl Cost {
+    fn start(plane: &Plane) -> anyhow::Result<Self> {
+        Ok(Self {
+            began: Instant::now(),
+            plane_ms: plane.cpu_ms()?,
+            own_us: cpu_us(std::process::id())?,
+        })
+    }
+
+    fn since(&self, plane: &Plane) -> anyhow::Result<String> {
+        let now = Self::start(plane)?;
+        let spent = NAMES.iter().zip(now.plane_ms.iter().zip(&self.plane_ms));
+        let spent = Vec::from_iter(
+            spent.map(|(name, (after, before))| format!("{name} {:.1}", (after - before) / 1e3)),
+        );
+        Ok(format!(
+            "after {:.1} s; CPU s: {}, workers {:.1}",
+            self.began.elapsed().as_secs_f64(),
+            spent.join(", "),
+            (now.own_us - self.own_us) as f64 / 1e6
+        ))
+    }
 }
 
 fn report(when: &str, met: Incidents) {
@@ -225,7 +247,7 @@ async fn roll_many(plane: &Plane, nodes: &Nodes, rolled: usize, revision: u32) -
     let bench = plane.connect().await?;
     let _informer = Watches::pod_informer(&bench.cluster).await?;
     nodes.take_latencies();
-    let began = Instant::now();
+    let cost = Cost::start(plane)?;
     futures::future::try_join_all(
         (0..rolled).map(|number| roll_app(&bench.connections[0], number, revision)),
     )
@@ -233,9 +255,9 @@ async fn roll_many(plane: &Plane, nodes: &Nodes, rolled: usize, revision: u32) -
     let sample = nodes.take_latencies();
     let [p50, p99] = [50, 99].map(|percent| millis(percentile(&sample, percent)));
     println!(
-        "rollout of {} pods in {} s: {}",
+        "rollout of {} pods complete {}\n{}",
         rolled * REPLICAS,
-        began.elapsed().as_secs(),
+        cost.since(plane)?,
         plane.usage()?
     );
     println!("{} writes of nodes: p50 {p50} ms, p99 {p99} ms", sample.len());
@@ -243,26 +265,36 @@ async fn roll_many(plane: &Plane, nodes: &Nodes, rolled: usize, revision: u32) -
 }
 
 /// Returns the seconds from the kill until the API server is ready, and until the next rollout is complete.
-async fn restart(plane: &mut Plane, revision: u32) -> anyhow::Result<[f64; 2]> {
-    let began = Instant::now();
+async fn restart(plane: &mut Plane, nodes: &Nodes, revision: u32) -> anyhow::Result<[f64; 2]> {
+    let cost = Cost::start(plane)?;
     plane.restart_api_server().await?;
-    let ready_s = began.elapsed().as_secs_f64();
-    println!("API server ready again after {ready_s:.1} s");
+    let ready_s = cost.began.elapsed().as_secs_f64();
+    println!("API server ready again {}", cost.since(plane)?);
     // A restarted controller manager judges no node before its caches are filled, which a rollout proves.
     let bench = plane.connect().await?;
-    tokio::select! {
-        rolled = roll_app(&bench.connections[0], 0, revision) => rolled?,
-        failed = until("the rollout is complete", async || plane.restart_ended().map(|()| false)) => failed?,
-    }
-    let rolled_s = began.elapsed().as_secs_f64();
-    println!("next rollout complete after {rolled_s:.1} s");
-    Ok([ready_s, rolled_s])
+    let rollout = async {
+        roll_app(&bench.connections[0], 0, revision).await?;
+        let rolled_s = cost.began.elapsed().as_secs_f64();
+        println!("next rollout complete after {rolled_s:.1} s");
+        anyhow::Ok(rolled_s)
+    };
+    let (mut rollout, mut are_open) = (std::pin::pin!(maybe_done(rollout)), false);
+    until("the rollout is complete and all watches are open", async || {
+        plane.restart_ended()?;
+        if !are_open && nodes.unopened_watches() == 0 {
+            are_open = true;
+            println!("all watches open again {}", cost.since(plane)?);
+        }
+        Ok(futures::poll!(rollout.as_mut()).is_ready() && are_open)
+    })
+    .await?;
+    Ok([ready_s, rollout.take_output().expect("the rollout is complete")?])
 }
 
 pub async fn churn(programs: &Programs, options: &Churn) -> anyhow::Result<()> {
     let mut plane = Plane::start(programs).await?;
     let count = options.deployments;
-    let mut nodes = populate(&mut plane, count * 5, count, 0..count, options.variety).await?;
+    let mut nodes = populate(&mut plane, count * 5, count, options.variety).await?;
     nodes.complete().await?;
     let connection = plane.connect().await?.connections[0].clone();
     for minute in 1..=options.minutes {

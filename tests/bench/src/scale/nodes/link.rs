@@ -9,17 +9,16 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use keelson_base::headers::{DELIVERY, SHARED_DELIVERY};
 use parking_lot::Mutex;
 use serde_json::Value;
-use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use crate::api::connection::{Cluster, Connection, JSON, length, refusal};
 use crate::api::objects;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Beyond this, handshakes would time out in the queue of this process rather than in the server's.
-const HANDSHAKES_MAX: usize = 64;
+/// As `keelson_client` has it, with the handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(45);
 const ERRORS_PRINTED_MAX: usize = 10;
 /// How Keelson's API server answers on a connection for which it has no room.
 const NO_ROOM: &str = "too many connections";
@@ -39,26 +38,14 @@ pub struct Incidents {
 }
 
 /// What all links share.
+#[derive(Default)]
 pub struct Tally {
     pub incidents: Mutex<Incidents>,
     /// Of the writes that are stored.
     pub latencies: Mutex<Vec<Duration>>,
-    /// Watches that have not been opened yet.
+    /// Watches that have not been opened since they began or broke.
     pub unopened: AtomicUsize,
     errors: AtomicUsize,
-    handshakes: Semaphore,
-}
-
-impl Default for Tally {
-    fn default() -> Self {
-        Self {
-            incidents: Mutex::default(),
-            latencies: Mutex::default(),
-            unopened: AtomicUsize::new(0),
-            errors: AtomicUsize::new(0),
-            handshakes: Semaphore::new(HANDSHAKES_MAX),
-        }
-    }
 }
 
 /// A request without a successful answer. The link has already paused if trying again at once would not help.
@@ -108,7 +95,6 @@ impl Link {
     }
 
     async fn connect(&self) -> Option<Connection> {
-        let _turn = self.tally.handshakes.acquire().await;
         let error = match timeout(CONNECT_TIMEOUT, self.cluster.connect()).await {
             Ok(Ok(connection)) => return Some(connection),
             Ok(Err(error)) => error,
@@ -150,8 +136,12 @@ impl Link {
         headers: &[(&str, &str)],
         body: Bytes,
     ) -> Result<Incoming, Failure> {
-        let connection = self.connection().await;
-        let Ok(response) = Box::pin(connection.send(method, path, headers, body)).await else {
+        let (connection, delivery) = (self.connection().await, DELIVERY);
+        let mut headers = headers.to_vec();
+        if self.cluster.is_node_program {
+            headers.push((delivery.as_str(), SHARED_DELIVERY));
+        }
+        let Ok(response) = Box::pin(connection.send(method, path, &headers, body)).await else {
             if self.abandon(&connection).await {
                 self.tally.incidents.lock().broken_connections += 1;
             }

@@ -177,7 +177,7 @@ impl Pods {
                 task.spawn(
                     Watch::new(self.link.clone(), whole(""))
                         .with_path(path.clone())
-                        .follow(false),
+                        .follow(),
                 );
                 self.config_maps.insert(path.clone(), task);
             }

@@ -37,6 +37,7 @@ pub struct Program {
 pub enum Role {
     Kubelet,
     Agent,
+    /// It connects as `keelson_client::connect_node_program` does.
     AddOn,
 }
 
@@ -149,9 +150,9 @@ pub static OTHERS: [Program; 7] = [
             lean("/api/v1/namespaces/keelson-ingress/configmaps?"),
             lean("/api/v1/namespaces/keelson-ingress/secrets?"),
             lean("/apis/networking.k8s.io/v1/ingressclasses?"),
-            whole("/apis/networking.k8s.io/v1/ingresses?"),
-            whole(SERVICES),
-            whole(SLICES),
+            lean("/apis/networking.k8s.io/v1/ingresses?"),
+            lean(SERVICES),
+            lean(SLICES),
             Watched {
                 accept: METADATA,
                 ..lean("/apis/apiextensions.k8s.io/v1/customresourcedefinitions?")

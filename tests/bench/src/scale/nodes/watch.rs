@@ -1,7 +1,7 @@
-//! A simulated program's watch. It is renewed and resumed as a real one, but its events are neither parsed nor kept.
+//! A simulated program's list and watch. It is renewed and resumed as a real one, but objects are neither parsed nor kept.
 //!
-//! It starts as if the program had its list already: real workers join over time, and thousands of first lists at
-//! once would take longer than the measurement. A watch that cannot resume does read the whole list.
+//! Nor are they decompressed. A compressed watch therefore resumes from its last bookmark, which the server sends as plain
+//! text, and may get some changes twice.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,7 +16,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::link::{Failure, Link, collect};
+use super::link::{Failure, Link, Tally, collect};
 use super::programs::Watched;
 use crate::api::connection::length;
 
@@ -24,6 +24,9 @@ const TIMEOUT_S: u32 = 290;
 /// Before each request, so that a watch that ends at once is not renewed in a tight loop.
 const BACKOFF: Duration = Duration::from_millis(50);
 const VERSION_KEY: &[u8] = b"\"resourceVersion\":\"";
+const CONTINUE_KEY: &[u8] = b"\"continue\":\"";
+/// As the programs' informers have it.
+const PAGE_OBJECTS: usize = 500;
 /// It occurs only in the event that ends an expired watch.
 const EXPIRED: &[u8] = b"\"code\":410";
 
@@ -31,6 +34,22 @@ const EXPIRED: &[u8] = b"\"code\":410";
 struct List<T> {
     metadata: Value,
     items: Vec<T>,
+}
+
+/// Counts a watch as unopened until it is dropped.
+struct Unopened(Arc<Tally>);
+
+impl Unopened {
+    fn new(tally: &Arc<Tally>) -> Self {
+        tally.unopened.fetch_add(1, Ordering::Relaxed);
+        Self(tally.clone())
+    }
+}
+
+impl Drop for Unopened {
+    fn drop(&mut self) {
+        self.0.unopened.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 pub struct Watch {
@@ -43,6 +62,7 @@ pub struct Watch {
     /// Everything up to this version has arrived. Without one, the next watch begins with the existing objects.
     version: u64,
     is_expired: bool,
+    unopened: Option<Unopened>,
 }
 
 impl Watch {
@@ -54,6 +74,7 @@ impl Watch {
             timeout_s: TIMEOUT_S - (f64::from(TIMEOUT_S) * link.phase) as u32,
             version: 0,
             is_expired: false,
+            unopened: Some(Unopened::new(&link.tally)),
             link,
         }
     }
@@ -62,40 +83,47 @@ impl Watch {
         Self { path, ..self }
     }
 
-    /// Follows the collection for ever. If `is_awaited`, the tally learns when the watch is first open.
-    pub async fn follow(mut self, mut is_awaited: bool) {
-        let mut needs_list = false;
+    /// Follows the collection for ever.
+    pub async fn follow(mut self) {
         loop {
-            needs_list |= self.take_expiry();
-            if self.version == 0 && self.list(needs_list).await.is_err() {
+            self.take_expiry();
+            if self.version == 0 && Box::pin(self.list()).await.is_err() {
                 self.link.pause().await;
                 continue;
             }
-            needs_list = false;
-            let Some(mut body) = self.open().await else {
-                continue;
-            };
-            if std::mem::take(&mut is_awaited) {
-                self.link.tally.unopened.fetch_sub(1, Ordering::Relaxed);
+            if let Some(mut body) = self.open().await {
+                while self.read(&mut body).await.is_some() {}
             }
-            while self.read(&mut body).await.is_some() {}
         }
     }
 
-    /// Learns the collection's version.
-    async fn list(&mut self, is_whole: bool) -> Result<(), Failure> {
+    /// Reads all pages, and learns the collection's version.
+    async fn list(&mut self) -> Result<(), Failure> {
         let accept = self.accept.replace("ObjectMetadata;", "ObjectMetadataList;");
-        if is_whole {
-            let headers = [("accept", accept.as_str())];
-            let all = self
-                .link
-                .send(Method::GET, &self.path, &headers, Bytes::new())
-                .await?;
-            length(all).await.map_err(|_| Failure::Transport)?;
+        let (headers, mut token) = ([("accept", accept.as_str())], String::new());
+        loop {
+            let path = format!("{}&limit={PAGE_OBJECTS}&continue={token}", self.path);
+            let mut body = self.link.send(Method::GET, &path, &headers, Bytes::new()).await?;
+            let mut head = Vec::new();
+            let items = loop {
+                let frame = body
+                    .frame()
+                    .await
+                    .and_then(Result::ok)
+                    .ok_or(Failure::Transport)?;
+                head.extend_from_slice(&frame.into_data().unwrap_or_default());
+                if let Some(items) = memmem::find(&head, b"\"items\":") {
+                    break items;
+                }
+            };
+            length(body).await.map_err(|_| Failure::Transport)?;
+            let head = &head[..items];
+            token = last_text(head, CONTINUE_KEY).unwrap_or_default().to_owned();
+            if token.is_empty() {
+                self.version = last_version(head).ok_or(Failure::Transport)?;
+                return Ok(());
+            }
         }
-        let page = self.link.get(&format!("{}&limit=1", self.path), &accept).await?;
-        self.version = version_of(&page["metadata"])?;
-        Ok(())
     }
 
     /// Returns all objects. The watch continues from them.
@@ -136,7 +164,7 @@ impl Watch {
         }
         match self.link.send(Method::GET, &path, &headers, Bytes::new()).await {
             Ok(body) => {
-                self.timeout_s = TIMEOUT_S;
+                (self.timeout_s, self.unopened) = (TIMEOUT_S, None);
                 return Some(body);
             }
             Err(Failure::Status(StatusCode::GONE)) => self.is_expired = true,
@@ -147,7 +175,11 @@ impl Watch {
 
     /// The next part of the stream, or `None` at its end.
     pub async fn read(&mut self, body: &mut Incoming) -> Option<Bytes> {
-        let data = body.frame().await?.ok()?.into_data().unwrap_or_default();
+        let Ok(frame) = body.frame().await? else {
+            self.unopened = Some(Unopened::new(&self.link.tally));
+            return None;
+        };
+        let data = frame.into_data().unwrap_or_default();
         self.version = self.version.max(last_version(&data).unwrap_or(0));
         self.is_expired |= memmem::find(&data, EXPIRED).is_some();
         Some(data)
@@ -163,9 +195,12 @@ fn version_of(metadata: &Value) -> Result<u64, Failure> {
 
 /// A version that lies across two frames is missed, which at worst repeats an event after a renewal.
 fn last_version(data: &[u8]) -> Option<u64> {
-    let start = memmem::find_iter(data, VERSION_KEY).last()? + VERSION_KEY.len();
-    let digits = &data[start..start + memchr::memchr(b'"', &data[start..])?];
-    std::str::from_utf8(digits).ok()?.parse().ok()
+    last_text(data, VERSION_KEY)?.parse().ok()
+}
+
+fn last_text<'a>(data: &'a [u8], key: &[u8]) -> Option<&'a str> {
+    let start = memmem::find_iter(data, key).last()? + key.len();
+    std::str::from_utf8(&data[start..start + memchr::memchr(b'"', &data[start..])?]).ok()
 }
 
 #[cfg(test)]
