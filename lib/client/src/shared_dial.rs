@@ -17,6 +17,7 @@ use tower::{BoxError, Service, ServiceExt};
 use crate::limits::{DIAL_TIMEOUT, POOL_HANDOVER_TIMEOUT};
 
 type Attempt<T> = BoxFuture<'static, Arc<Finished<T>>>;
+type Running<T> = Mutex<Option<WeakShared<Attempt<T>>>>;
 
 /// The first request that sees an attempt finish takes its result. The others act on its outcome.
 struct Finished<T> {
@@ -33,7 +34,7 @@ enum Outcome {
 /// A connector for one server. Any waiting request drives the attempt, which ends when the last one is dropped.
 pub(crate) struct SharedDial<C: Service<Uri>> {
     connector: C,
-    running: Arc<Mutex<Option<WeakShared<Attempt<C::Response>>>>>,
+    running: Arc<Running<C::Response>>,
 }
 
 impl<C: Service<Uri> + Clone> Clone for SharedDial<C> {

@@ -104,20 +104,21 @@ pub async fn serve(api: &Api, context: &mut Context, target: &Target) -> Result<
         )?;
         return Ok(response.map(Body::wrap));
     }
-    let mut response = match is_shared {
-        true => shared::respond(Body::stream(stream)),
-        false => respond(target, &options, stream),
-    };
+    let mut response = respond(target, &options, is_shared, stream);
     response.headers_mut().insert(WATCH_EPOCH, epoch.header());
     Ok(response)
 }
 
-/// Only a WatchList is compressed: other watches send too little at a time.
+/// Without shared delivery, only a WatchList is compressed: other watches send too little at a time.
 fn respond(
     target: &Target,
     options: &ListOptions,
+    is_shared: bool,
     frames: impl Stream<Item = Rope> + Send + 'static,
 ) -> Response {
+    if is_shared {
+        return shared::respond(Body::stream(frames));
+    }
     let content_type = content_type(target.form);
     if !target.form.gzip || options.send_initial_events != Some(true) {
         return body::response(StatusCode::OK, content_type, Body::stream(frames));

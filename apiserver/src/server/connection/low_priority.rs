@@ -68,18 +68,10 @@ where
 }
 
 /// Takes the socket from the runtime with which it is registered.
-#[expect(
-    clippy::boxed_local,
-    reason = "this frees the box before the connection is served"
-)]
 fn detach(hello: Hello) -> std::io::Result<(Box<Accepted>, std::net::TcpStream)> {
     Ok((Box::new(hello.accepted), hello.io.into_std()?))
 }
 
-#[expect(
-    clippy::boxed_local,
-    reason = "this frees the box before the connection is served"
-)]
 fn attach(accepted: Box<Accepted>, socket: std::net::TcpStream) -> std::io::Result<Hello> {
     Ok(StartHandshake::from_parts(*accepted, TcpStream::from_std(socket)?).into())
 }
