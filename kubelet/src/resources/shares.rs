@@ -8,6 +8,7 @@ use crate::settings::pools::Pool;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
@@ -51,6 +52,10 @@ pub(crate) struct Exceeded {
 /// One pool. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Shares(Arc<Mutex<Ledger>>);
+
+// The released `Throttle` has these traits, which the mutex would remove. No caller's code runs while it is locked.
+impl UnwindSafe for Shares {}
+impl RefUnwindSafe for Shares {}
 
 /// An amount that is held until the value is dropped.
 pub(crate) struct Share {

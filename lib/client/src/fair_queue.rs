@@ -1,6 +1,7 @@
 //! A bounded queue that namespaces share. They are served in turn, and the one that holds the most loses when it is full.
 
 use std::collections::{HashMap, VecDeque};
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -28,6 +29,10 @@ pub struct Sender<T> {
     lanes: Arc<Mutex<Lanes<T>>>,
     wake: mpsc::Sender<()>,
 }
+
+// The released recorders have these traits, which the mutex would remove. A panic can at most lose an item.
+impl<T> UnwindSafe for Sender<T> {}
+impl<T> RefUnwindSafe for Sender<T> {}
 
 /// Takes the items of each namespace in their order.
 #[derive(Debug)]
