@@ -1,9 +1,9 @@
 //! Node lifecycle controller: detects missed heartbeats and taints nodes by their conditions.
 //!
 //! A heartbeat is a Lease renewal or a status update, timed by this process's monotonic clock. After the grace period
-//! without one, the node's conditions become Unknown; an outage of the API server restarts that period. NoSchedule taints follow at once, and NoExecute taints at a
-//! limited rate per zone. While no node is ready, none has such a taint, because the control plane is more likely at
-//! fault. `monitor` makes the decisions.
+//! without one, the node's conditions become Unknown. An outage of the API server restarts that period. NoSchedule
+//! taints follow at once, and NoExecute taints at a limited rate per zone. While no node is ready, none has such a taint,
+//! because the control plane is more likely at fault. `monitor` makes the decisions.
 
 mod health;
 mod lease_check;
