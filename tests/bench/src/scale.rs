@@ -8,6 +8,7 @@ mod endurance;
 mod growth;
 mod idle;
 mod nodes;
+mod overload;
 mod plane;
 mod requests;
 mod samples;
@@ -54,6 +55,8 @@ enum Run {
     Endurance(endurance::Options),
     /// A large cluster: memory, latency during a rollout, and node health after an API server restart
     Capacity(workloads::Capacity),
+    /// Latency during and after several times the writes that the API server can serve
+    Overload(overload::Options),
     /// Memory and disk while pods are replaced continuously
     Churn(workloads::Churn),
     /// CPU time for some objects and for ten times as many
@@ -81,6 +84,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         Run::Worker(options) => idle::worker(options).await,
         Run::Endurance(options) => endurance::run(options).await,
         Run::Capacity(options) => workloads::capacity(&programs, options).await,
+        Run::Overload(options) => overload::run(&programs, options).await,
         Run::Growth(options) => growth::run(&programs, options).await,
         Run::Churn(options) => workloads::churn(&programs, options).await,
     }
