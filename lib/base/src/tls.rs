@@ -36,8 +36,8 @@ pub use settings::{SecurePort, SettingError};
 pub use sni::{SniCertificate, with_sni};
 pub use verifier::{ClientTrust, ServerTrust, Verifier};
 
-/// A client that offers this ALPN name beside its real ones lets a busy API server complete other handshakes first.
-/// No server selects it.
+/// The API server serves a client that offers this ALPN name beside its real ones on separate threads, and at a start
+/// only after its caches are loaded. No server selects the name.
 pub const LOW_PRIORITY_PROTOCOL: &[u8] = b"keelson-low-priority";
 
 /// Minimum time between checks of the files.

@@ -95,8 +95,8 @@ pub fn connect_config(config: kube::Config, user_agent: &str) -> Result<kube::Cl
 
 /// As [`connect_config`], for a program that runs on every node and can wait for the API server longer than a kubelet.
 ///
-/// Keelson's server completes its handshakes after those of other clients. Its watches of all Nodes or EndpointSlices may
-/// lag by a few seconds in a large cluster, and then omit the versions that later ones have replaced.
+/// Its connections have [low priority](LOW_PRIORITY_PROTOCOL) at Keelson's server. Its watches of all Nodes or
+/// EndpointSlices may lag by a few seconds in a large cluster, and omit the versions that later ones have replaced.
 pub fn connect_node_program(config: kube::Config, user_agent: &str) -> Result<kube::Client, ConnectError> {
     Connection::with_role(config, user_agent, Role::NodeProgram)?.client(None)
 }
