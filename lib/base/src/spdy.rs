@@ -3,6 +3,10 @@
 //! The header blocks of each direction form one zlib stream. Ours are stored without compression, which every inflater
 //! reads. As in upstream's spdystream, there is no flow control.
 
+mod headers;
+
+pub use self::headers::{HEADER_BLOCK_BYTES_MAX, HeaderReader};
+
 /// The length of every frame's head.
 pub const HEAD_BYTES: usize = 8;
 /// The longest payload that is read.

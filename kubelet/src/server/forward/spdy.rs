@@ -38,7 +38,7 @@ where
     let (output, mut outgoing) = mpsc::channel::<Vec<u8>>(CHUNKS_QUEUED);
     let mut session = Session {
         target,
-        codec: Codec::new()?,
+        codec: Codec::default(),
         output,
         error_streams: HashMap::new(),
         connections: HashMap::new(),
@@ -158,7 +158,7 @@ mod tests {
         tokio::spawn(run(far, target));
         let sent = [openings(port), spdy::data(3, true, b"x")];
         client.write_all(&sent.concat()).await.unwrap();
-        let mut codec = Codec::new().unwrap();
+        let mut codec = Codec::default();
         let expected = [
             codec.reply(1),
             codec.reply(3),

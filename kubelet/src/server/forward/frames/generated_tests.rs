@@ -5,7 +5,7 @@ use std::io::Write as _;
 use flate2::Compression;
 use flate2::write::ZlibEncoder;
 use keelson_base::spdy::kind::{GOAWAY, HEADERS, SETTINGS, SYN_STREAM};
-use keelson_base::spdy::{HEAD_BYTES, control, data, ping, refusal};
+use keelson_base::spdy::{HEAD_BYTES, HEADER_BLOCK_BYTES_MAX, control, data, ping, refusal, with_length};
 use keelson_testkit::nests::{Choices, generate};
 
 use super::*;
@@ -78,7 +78,7 @@ impl Client {
 
 /// The frames up to the end or the first error.
 fn read(mut bytes: &[u8]) -> Vec<Frame> {
-    let mut codec = Codec::new().unwrap();
+    let mut codec = Codec::default();
     let next = || {
         let head = Head::read(*bytes.split_off(..HEAD_BYTES)?.first_chunk()?).ok()?;
         let payload = bytes.split_off(..head.payload_bytes())?;
