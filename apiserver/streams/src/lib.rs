@@ -1,7 +1,7 @@
 //! Streaming and proxy subresources: exec, attach, portforward, log, proxy.
 //!
 //! The API server decides who may do it and where the pod or node is; this crate moves the bytes. A SPDY upgrade is piped through
-//! to the kubelet byte for byte; a WebSocket of `v5.channel.k8s.io` or `v4.channel.k8s.io` is translated to SPDY, and
+//! to the kubelet, and an exec that is cut gets a failure; a WebSocket of `v5.channel.k8s.io` or `v4.channel.k8s.io` is translated to SPDY, and
 //! `SPDY/3.1+portforward.k8s.io` is unwrapped; any other upgrade is piped. Everything else is a reverse proxy.
 //!
 //! The connection the request came in on must be served with upgrades (`hyper`'s `serve_connection_with_upgrades`).
@@ -15,6 +15,7 @@ mod limits;
 mod log;
 mod pipe;
 mod proxy;
+mod spdy_exec;
 mod websocket;
 
 use http::{Request, Response};
@@ -78,7 +79,7 @@ where
 {
     match websocket::channel_protocol(request.headers()) {
         Some(protocol) => websocket::exec(&mut request, target, streams, protocol).await,
-        None => upgrade(request, target).await,
+        None => pipe::upgrade(request, target, true).await,
     }
 }
 
@@ -106,8 +107,5 @@ where
     B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
     B::Error: Into<BodyError>,
 {
-    if !pipe::is_upgrade(request.headers()) {
-        return Err(Status::bad_request("Upgrade request required"));
-    }
-    pipe::upgrade(request, target).await
+    pipe::upgrade(request, target, false).await
 }

@@ -1,5 +1,7 @@
 //! Upgrades piped through: the backend's answer goes to the client, then bytes flow both ways untouched.
 
+use std::io;
+
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName};
 use http::{Request, Response, StatusCode};
@@ -10,7 +12,7 @@ use keelson_machinery::Status;
 
 use crate::backend::empty;
 use crate::limits::{COPY_BYTES, REFUSAL_BYTES_MAX, UPGRADE_TIMEOUT};
-use crate::{Body, BodyError, Held, Target};
+use crate::{Body, BodyError, Held, Target, spdy_exec};
 
 /// Headers that are about one connection, not about the request.
 const HOP_BY_HOP: [HeaderName; 8] = [
@@ -85,8 +87,15 @@ pub(crate) async fn ask(
     }
 }
 
-/// Upgrades at the backend and pipes.
-pub(crate) async fn upgrade<B>(mut request: Request<B>, target: Target) -> Result<Response<Body>, Status> {
+/// Upgrades at the backend and pipes. An exec or attach ends with a status, if its protocol has one.
+pub(crate) async fn upgrade<B>(
+    mut request: Request<B>,
+    target: Target,
+    is_exec: bool,
+) -> Result<Response<Body>, Status> {
+    if !is_upgrade(request.headers()) {
+        return Err(Status::bad_request("Upgrade request required"));
+    }
     let onward = forwarded(&request, &target)?;
     let mut answer = ask(&target, onward).await?;
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
@@ -94,12 +103,17 @@ pub(crate) async fn upgrade<B>(mut request: Request<B>, target: Target) -> Resul
     }
     let backend = hyper::upgrade::on(&mut answer);
     let client = hyper::upgrade::on(&mut request);
+    let needs_status = is_exec && spdy_exec::ends_with_status(answer.headers());
     let held = Held::of(&mut request);
     tokio::spawn(async move {
         let _held = held;
-        match (client.await, backend.await) {
+        let piped = match (client.await, backend.await) {
+            (Ok(client), Ok(backend)) if needs_status => spdy_exec::relay(client, backend).await,
             (Ok(client), Ok(backend)) => copy(client, backend).await,
-            (Err(why), _) | (_, Err(why)) => tracing::debug!(error = %why, "connection upgrade failed"),
+            (Err(why), _) | (_, Err(why)) => Err(io::Error::other(why)),
+        };
+        if let Err(why) = piped {
+            tracing::debug!(error = %why, "piped stream ended");
         }
     });
     let (mut head, _) = answer.into_parts();
@@ -109,13 +123,10 @@ pub(crate) async fn upgrade<B>(mut request: Request<B>, target: Target) -> Resul
     Ok(response)
 }
 
-async fn copy(client: Upgraded, backend: Upgraded) {
+async fn copy(client: Upgraded, backend: Upgraded) -> io::Result<()> {
     let (mut client, mut backend) = (TokioIo::new(client), TokioIo::new(backend));
-    let copied =
-        tokio::io::copy_bidirectional_with_sizes(&mut client, &mut backend, COPY_BYTES, COPY_BYTES).await;
-    if let Err(why) = copied {
-        tracing::debug!(error = %why, "piped stream ended");
-    }
+    let copied = tokio::io::copy_bidirectional_with_sizes(&mut client, &mut backend, COPY_BYTES, COPY_BYTES);
+    copied.await.map(drop)
 }
 
 /// The backend's refusal, as it gave it.

@@ -32,7 +32,7 @@ where
         target.path_and_query.insert(0, '/');
     }
     if pipe::is_upgrade(request.headers()) {
-        return pipe::upgrade(request, target).await;
+        return pipe::upgrade(request, target, false).await;
     }
     let mut onward = pipe::forwarded(&request, &target)?;
     if let Some(length) = request.headers().get(header::CONTENT_LENGTH) {

@@ -26,8 +26,8 @@ pub(crate) use self::tunnel::tunnel;
 /// Port-forward's SPDY frames within binary messages.
 pub(crate) const TUNNELED_PORT_FORWARD: &str = "SPDY/3.1+portforward.k8s.io";
 
-const CHANNEL_V5: &str = "v5.channel.k8s.io";
-const CHANNEL_V4: &str = "v4.channel.k8s.io";
+pub(crate) const CHANNEL_V5: &str = "v5.channel.k8s.io";
+pub(crate) const CHANNEL_V4: &str = "v4.channel.k8s.io";
 /// What the streaming servers of container runtimes speak.
 const RUNTIME_PROTOCOLS: [&str; 4] = [
     "channel.k8s.io",

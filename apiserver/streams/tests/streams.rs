@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
+#[path = "streams/spdy_exec.rs"]
+mod spdy_exec;
 #[path = "streams/websocket.rs"]
 mod websocket;
 
@@ -216,7 +218,7 @@ async fn spdy_is_piped_untouched() {
         head
     })
     .await;
-    let mut client = TcpStream::connect(front(Call::Exec, kubelet).await)
+    let mut client = TcpStream::connect(front(Call::PortForward, kubelet).await)
         .await
         .unwrap();
     let request = "POST /x HTTP/1.1\r\nHost: h\r\nAuthorization: Bearer secret\r\nConnection: Upgrade\r\n\

@@ -92,6 +92,27 @@ runtime_hangs() {
     caught_up hung
 }
 
+# cut_exec WEBSOCKETS PROGRAM: kills the program during an exec, which must then fail.
+cut_exec() {
+    local pid
+    until_true "$limit" "an exec works" kubectl exec steady -- true
+    rm -f "$out/exec"
+    KUBECTL_REMOTE_COMMAND_WEBSOCKETS=$1 kubectl exec steady -- sh -c 'echo started; sleep 60' &> "$out/exec" &
+    pid=$!
+    until_true "$limit" "the command runs" grep started "$out/exec"
+    signal KILL "$2"
+    ! wait $pid || { report_failure "the exec succeeded: $(< "$out/exec")"; return 1; }
+    shows "before the command's result arrived" cat "$out/exec"
+}
+
+cut_exec_fails() {
+    cut_exec false kubelet
+    cut_exec false containerd
+    cut_exec true kubelet
+    KUBECTL_REMOTE_COMMAND_WEBSOCKETS=false until_true "$limit" "a whole exec in SPDY has its exit code" \
+        fails_with 'exit code 3' kubectl exec steady -- sh -c 'exit 3'
+}
+
 api_server_is_away() {
     start_pod offline
     signal STOP supervisor
@@ -135,7 +156,7 @@ node_returns_with_another_range() {
     done
 }
 
-[ $# -gt 0 ] || set -- runtime_restarts runtime_hangs api_server_is_away disk_is_full finished_pods_are_removed_first \
+[ $# -gt 0 ] || set -- runtime_restarts runtime_hangs cut_exec_fails api_server_is_away disk_is_full finished_pods_are_removed_first \
     final_status_survives_an_outage useless_evictions_are_skipped reserved_memory_is_enforced \
     terminating_pod_is_evicted soft_eviction_waits_for_its_victim init_container_raises_the_storage_limit \
     manifests_are_read_without_events backup_of_a_manifest_is_ignored deleted_log_is_reopened summary_has_available_memory \

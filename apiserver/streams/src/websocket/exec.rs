@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use super::{CHANNEL_V4, Kubelet, open_spdy, spawn, switching};
 use crate::limits::{CONTROL_FRAMES_QUEUED, ERROR_STREAM_BYTES_MAX, PING_INTERVAL};
 use crate::spdy::{self, Frame};
+use crate::spdy_exec::Interrupted;
 use crate::{Body, BodyError, Streams, Target, pipe};
 
 const STDIN: u8 = 0;
@@ -23,16 +24,6 @@ const STDERR: u8 = 2;
 const ERROR: u8 = 3;
 const RESIZE: u8 = 4;
 const CLOSE: u8 = 255;
-
-/// The session has ended without a status, so the command's result is unknown.
-#[derive(Debug)]
-struct Interrupted;
-
-impl std::fmt::Display for Interrupted {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("the connection to the node ended before the command's result arrived")
-    }
-}
 
 /// Translates an exec or attach to SPDY at the kubelet.
 pub(crate) async fn exec<B>(
@@ -195,10 +186,7 @@ async fn to_client(
     }
     let is_complete = serde_json::from_slice::<serde_json::Value>(&status).is_ok();
     if !is_complete {
-        status = Status::internal(Interrupted.to_string())
-            .to_value()
-            .to_string()
-            .into();
+        status = Interrupted::status();
     }
     output.binary(&message(ERROR, &status)).await;
     if is_complete { Ok(()) } else { Err(Interrupted) }
