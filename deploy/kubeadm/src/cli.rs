@@ -133,7 +133,8 @@ enum Command {
 
 /// Parses this process's arguments. A subcommand's flags may precede its name.
 pub fn parse() -> Result<Cli, clap::Error> {
-    Cli::try_parse_from(arguments::reorder(&Cli::command(), std::env::args_os()))
+    let words = arguments::without_empty_lists(std::env::args_os());
+    Cli::try_parse_from(arguments::reorder(&Cli::command(), words))
 }
 
 /// Runs the command and prints any error.

@@ -1,8 +1,34 @@
-//! Accepts a subcommand's flags before its name, as upstream's parser does.
+//! Accepts what upstream's parser does: a subcommand's flags before its name, and empty lists.
 
 use std::ffi::OsString;
 
 use clap::{Arg, Command};
+
+/// Upstream's flags for lists, where an empty value means the default. Our own are left out: a default can be all nodes.
+const LISTS: [&str; 8] = [
+    "--apiserver-cert-extra-sans",
+    "--component-configs",
+    "--discovery-token-ca-cert-hash",
+    "--groups",
+    "--ignore-preflight-errors",
+    "--org",
+    "--skip-phases",
+    "--usages",
+];
+
+/// Drops those flags where their value is empty, as a template leaves it.
+pub(super) fn without_empty_lists(words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+    let is_list = |flag: Option<&str>| flag.is_some_and(|flag| LISTS.contains(&flag));
+    let mut kept = Vec::<OsString>::new();
+    for word in words {
+        if word.is_empty() && is_list(kept.last().and_then(|flag| flag.to_str())) {
+            kept.pop();
+        } else if !is_list(word.to_str().and_then(|text| text.strip_suffix('='))) {
+            kept.push(word);
+        }
+    }
+    kept
+}
 
 /// Moves the flags that precede a required subcommand behind it. The first word is the program.
 pub(super) fn reorder(root: &Command, words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
@@ -57,6 +83,19 @@ mod tests {
 
     use super::*;
     use crate::cli::Cli;
+
+    #[test]
+    fn accepts_empty_lists() {
+        for line in [
+            "kubeadm init --apiserver-cert-extra-sans= --skip-phases  --dry-run",
+            "kubeadm reset --skip-phases=",
+            "kubeadm config print init-defaults --component-configs=",
+        ] {
+            let words = without_empty_lists(line.split(' ').map(OsString::from));
+            let parsed = format!("{:?}", Cli::try_parse_from(words).unwrap());
+            assert!(!parsed.contains(r#"[""]"#), "{parsed}");
+        }
+    }
 
     #[test]
     fn accepts_flags_before_their_subcommand() {
