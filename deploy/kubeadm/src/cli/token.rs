@@ -229,14 +229,12 @@ async fn create_token(create: TokenCreate) -> anyhow::Result<()> {
     }
     let (made, _) = &all[0];
     if create.print_join_command {
-        let endpoint = endpoint_of(&create.admin.conf())?;
-        let ca = create.admin.layout().pki_file("ca.crt");
         let control = create
             .certificate_key
             .map(|key| format!("--control-plane --certificate-key {}", key.reveal()));
         println!(
             "{}{}",
-            phase::upload::join_command(&endpoint, &made.reveal(), &ca)?,
+            join_command(&create.admin.conf(), made)?,
             control.unwrap_or_default()
         );
         if let Ok(settings) = create.admin.paths.control_node()
@@ -250,11 +248,14 @@ async fn create_token(create: TokenCreate) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The server a kubeconfig names, as `host:port`.
-fn endpoint_of(conf: &std::path::Path) -> anyhow::Result<String> {
-    let server = keelson_base::kubeconfig::Kubeconfig::load(conf)?.cluster.server;
-    Ok(server
+/// The command that joins the cluster of a kubeconfig, which need not be this machine's.
+fn join_command(conf: &std::path::Path, token: &Token) -> anyhow::Result<String> {
+    let cluster = keelson_base::kubeconfig::Kubeconfig::load(conf)?.cluster;
+    let endpoint = cluster
+        .server
         .trim_start_matches("https://")
-        .trim_end_matches('/')
-        .to_owned())
+        .trim_end_matches('/');
+    let ca = cluster.ca_pem()?;
+    let ca = ca.with_context(|| format!("{} has no certificate authority", conf.display()))?;
+    phase::upload::join_command_with(endpoint, &token.reveal(), &ca)
 }

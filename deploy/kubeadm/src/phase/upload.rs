@@ -207,11 +207,12 @@ pub async fn show_join(run: &mut Run, _: &str) -> anyhow::Result<()> {
 
 /// `kubeadm join ...` with the token and the CA's pin.
 pub fn join_command(endpoint: &str, token: &str, ca: &std::path::Path) -> anyhow::Result<String> {
-    let hash = pki::spki_hash(
-        pem::parse(files::read(ca)?)
-            .context("parse the cluster's CA")?
-            .contents(),
-    )?;
+    join_command_with(endpoint, token, files::read(ca)?.as_ref())
+}
+
+/// The same with the CA's certificate in PEM.
+pub(crate) fn join_command_with(endpoint: &str, token: &str, ca: &[u8]) -> anyhow::Result<String> {
+    let hash = pki::spki_hash(pem::parse(ca).context("parse the cluster's CA")?.contents())?;
     Ok(format!(
         "kubeadm join {endpoint} --token {token} --discovery-token-ca-cert-hash {hash} "
     ))
