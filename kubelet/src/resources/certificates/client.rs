@@ -13,6 +13,7 @@ use keelson_base::error::chain;
 use keelson_base::kubeconfig::Kubeconfig;
 use keelson_base::metrics::Registry;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
+use serde_json::{Map, Value};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -147,14 +148,21 @@ pub(crate) async fn renew_with_metrics(
 
 /// The bootstrap kubeconfig with the certificate instead of the token.
 fn write_kubeconfig(bootstrap: &Path, target: &Path, current: &Path) -> anyhow::Result<()> {
-    let cluster = Kubeconfig::load(bootstrap)
+    let mut cluster = Kubeconfig::load(bootstrap)
         .context("cannot read the bootstrap kubeconfig")?
         .cluster;
+    cluster
+        .server
+        .truncate(cluster.server.trim_end_matches('/').len());
+    let mut cluster: Map<String, Value> = serde_json::from_value(serde_json::to_value(cluster)?)?;
+    cluster.retain(|_, value| !matches!(value, Value::Null | Value::Bool(false)));
+    let context =
+        serde_json::json!({"cluster": "default-cluster", "namespace": "default", "user": "default-auth"});
     let config = serde_json::json!({
         "apiVersion": "v1", "kind": "Config", "current-context": "default-context",
         "clusters": [{"name": "default-cluster", "cluster": cluster}],
         "users": [{"name": "default-auth", "user": {"client-certificate": current, "client-key": current}}],
-        "contexts": [{"name": "default-context", "context": {"cluster": "default-cluster", "user": "default-auth"}}],
+        "contexts": [{"name": "default-context", "context": context}],
     });
     if let Some(dir) = target.parent() {
         std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;

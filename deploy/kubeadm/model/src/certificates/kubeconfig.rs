@@ -180,7 +180,7 @@ impl Target {
 /// A kubeconfig without credentials, as published in `cluster-info`.
 pub fn cluster_only(server: &str, ca_pem: &str) -> String {
     yaml::render(&json!({
-        "apiVersion": "v1", "kind": "Config", "contexts": null, "current-context": "", "preferences": {}, "users": null,
+        "apiVersion": "v1", "kind": "Config", "contexts": null, "current-context": "", "users": null,
         "clusters": [{"name": "", "cluster": cluster(server, ca_pem)}],
     }))
 }
