@@ -22,8 +22,10 @@ packages=(build-essential git jq libprotobuf-dev protobuf-compiler python3-venv 
 ! needs 'build|cluster|machines|qemu' || packages+=(busybox-static conntrack e2fsprogs iproute2 iptables kmod nftables openssl procps)
 ! needs 'cluster|machines|qemu' || packages+=(containerd containernetworking-plugins crun libfaketime runc)
 ! needs 'machines|qemu' || packages+=(debootstrap systemd-container)
-! needs qemu || packages+=(qemu-system-x86)
+! needs qemu || packages+=(openssh-client qemu-system-x86)
 install_packages "${packages[@]}"
+# The guests' kernel needs depmod, even on a host whose own kernel has no modules.
+! needs qemu || command -v depmod > /dev/null || apt_install kmod
 
 for component in rustfmt clippy; do
     cargo "${component#rust}" --version > /dev/null 2>&1 || rustup component add $component || fail "install $component for this Rust"
