@@ -29,10 +29,10 @@ use crate::limits::{LONG_LANES, LONG_SCAN_OBJECTS, LONG_TURNS, LONG_WORK_BYTES, 
 /// Steps of a loop between two readings of the clock.
 const STEPS_PER_CHECK: u8 = 4;
 
-static TURNS: LazyLock<Turns> = LazyLock::new(|| {
-    let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
-    Turns::new(cores.clamp(*LONG_TURNS.start(), *LONG_TURNS.end()))
-});
+pub(crate) static CORES: LazyLock<usize> =
+    LazyLock::new(|| std::thread::available_parallelism().map_or(1, NonZero::get));
+static TURNS: LazyLock<Turns> =
+    LazyLock::new(|| Turns::new((*CORES).clamp(*LONG_TURNS.start(), *LONG_TURNS.end())));
 static TURN_MICROS: AtomicU64 = AtomicU64::new(0);
 
 tokio::task_local! {

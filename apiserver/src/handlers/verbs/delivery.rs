@@ -4,8 +4,6 @@
 //! ask for it get them [compressed once](crate::handlers::encoding::shared). Their watches also pause after each batch,
 //! and omit the versions that were replaced meanwhile, so that frequent changes cost no more than one for each pause.
 
-use std::num::NonZero;
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -13,13 +11,12 @@ use keelson_base::headers::{DELIVERY, SHARED_DELIVERY};
 
 use super::Target;
 use crate::limits::{BATCH_PAUSE_MAX, BATCH_PAUSE_PER_WATCH};
+use crate::long_work::CORES;
 use crate::request::context::Context;
 use crate::wire::negotiate::Shape;
 
 /// The watches with shared delivery that are open.
 static WATCHES: AtomicU32 = AtomicU32::new(0);
-static CORES: LazyLock<u32> =
-    LazyLock::new(|| std::thread::available_parallelism().map_or(1, NonZero::get) as u32);
 
 /// Requests within a namespace never get it, so a tenant's watches cannot lengthen the pauses of the nodes.
 pub(super) fn is_shared(context: &Context, target: &Target) -> bool {
@@ -50,7 +47,7 @@ impl Batches {
 
     /// The random part spreads the watches, which one change wakes together.
     pub(super) fn pause(&self) -> Duration {
-        longest_pause(WATCHES.load(Ordering::Relaxed), *CORES).mul_f64(rand::random_range(0.5..1.0))
+        longest_pause(WATCHES.load(Ordering::Relaxed), *CORES as u32).mul_f64(rand::random_range(0.5..1.0))
     }
 }
 

@@ -5,7 +5,6 @@
 //! [`LOW_PRIORITY_PROTOCOL`]. The claim needs no proof, because it grants no right.
 
 use std::io::ErrorKind;
-use std::num::NonZero;
 use std::sync::LazyLock;
 
 use keelson_base::tls::LOW_PRIORITY_PROTOCOL;
@@ -16,15 +15,15 @@ use tokio::task::JoinSet;
 use tokio_rustls::StartHandshake;
 
 use crate::limits::LOW_PRIORITY_THREADS_MAX;
+use crate::long_work::CORES;
 
 /// A connection whose ClientHello has been read. It is boxed, because a future keeps room for its arguments.
 pub(super) type Hello = Box<StartHandshake<TcpStream>>;
 
 /// It has half of the cores. Without it, the connections share the main runtime.
 static RUNTIME: LazyLock<Option<Runtime>> = LazyLock::new(|| {
-    let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
     let built = Builder::new_multi_thread()
-        .worker_threads((cores / 2).clamp(1, LOW_PRIORITY_THREADS_MAX))
+        .worker_threads((*CORES / 2).clamp(1, LOW_PRIORITY_THREADS_MAX))
         .max_blocking_threads(64)
         .thread_name("low-priority")
         .enable_all()
