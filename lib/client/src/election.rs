@@ -261,13 +261,19 @@ impl Candidate {
 
     /// Renews until it could not for the deadline.
     async fn hold(&mut self) {
-        let mut renewed = Instant::now();
+        while tokio::time::timeout(self.config.renew_deadline, self.renew()).await == Ok(true) {}
+    }
+
+    /// Waits for the retry period, and tries until the lease is renewed or another's. Returns which.
+    ///
+    /// As in client-go, a try gets half of the deadline: a store that has lost its leader answers only after 7 s.
+    async fn renew(&mut self) -> bool {
+        let (limit, mut pause) = (self.config.renew_deadline / 2, Duration::ZERO);
+        tokio::time::sleep(self.config.retry_period).await;
         loop {
-            tokio::time::sleep(self.config.retry_period).await;
-            let deadline = renewed + self.config.renew_deadline;
-            match tokio::time::timeout_at(deadline, self.attempt()).await {
-                Ok(Ok(true)) => renewed = Instant::now(),
-                Ok(Ok(false)) if !self.holds() => return,
+            match tokio::time::timeout(limit, self.attempt()).await {
+                Ok(Ok(true)) => return true,
+                Ok(Ok(false)) if !self.holds() => return false,
                 Ok(Ok(false)) => {}
                 Ok(Err(error)) => {
                     tracing::warn!(
@@ -276,11 +282,10 @@ impl Candidate {
                         "cannot renew the lease"
                     );
                 }
-                Err(_) => return,
+                Err(_) => tracing::warn!(lease = self.config.name, "renewing the lease timed out"),
             }
-            if Instant::now() >= deadline && renewed + self.config.renew_deadline == deadline {
-                return;
-            }
+            pause = next_failure_pause(pause, self.config.retry_period / 2);
+            tokio::time::sleep(pause).await;
         }
     }
 
@@ -371,6 +376,47 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A leader whose server answers the first `failures` requests with 503 after `delay`, and accepts later writes.
+    fn leader(failures: usize, delay: Duration) -> Candidate {
+        let config = Config::new("kube-system", "test");
+        let seen = seen(&config.identity, Instant::now());
+        let (lease, mut requests) = (serde_json::to_vec(&seen.lease).unwrap(), 0);
+        let server = tower::service_fn(move |_| {
+            requests += 1;
+            let mut response = http::Response::new(kube::client::Body::from(lease.clone()));
+            async move {
+                if requests <= failures {
+                    tokio::time::sleep(delay).await;
+                    *response.status_mut() = http::StatusCode::SERVICE_UNAVAILABLE;
+                }
+                Ok::<_, std::convert::Infallible>(response)
+            }
+        });
+        Candidate {
+            api: Api::namespaced(Client::new(server, "default"), "kube-system"),
+            seen: Some(seen),
+            config,
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn leader_survives_a_renewal_that_the_store_has_lost() {
+        for seconds in [4, 7, 60] {
+            let mut leader = leader(1, Duration::from_secs(seconds));
+            let held = tokio::time::timeout(Duration::from_secs(100), leader.hold());
+            assert!(held.await.is_err(), "{seconds}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn leader_gives_up_at_the_renew_deadline() {
+        for seconds in [0, 3, 60] {
+            let began = Instant::now();
+            leader(usize::MAX, Duration::from_secs(seconds)).hold().await;
+            assert_eq!(began.elapsed(), Duration::from_secs(10), "{seconds}");
+        }
+    }
 
     #[test]
     fn standby_tries_when_the_lease_expires() {

@@ -41,7 +41,7 @@ pub const PING_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) const HTTP2_POOL_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often, at most, certificate files are checked for a change.
 pub const CERTIFICATE_CHECK_PERIOD: Duration = Duration::from_secs(10);
-/// First pause after a try to take a lease that failed; it doubles up to the retry period.
+/// First pause after a try to take or renew a lease has failed. It doubles after each further one.
 pub const ACQUIRE_BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// How long giving a lease back may take at shutdown; the API server may be ending too.
 pub const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
