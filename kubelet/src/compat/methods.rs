@@ -1,7 +1,7 @@
 //! Methods whose names or signatures changed.
 
 use crate::pods::Pods;
-use crate::resources::shares::Owner;
+use crate::resources::shares::{Owner, Work};
 use crate::resources::throttle::{StartPermit, Throttle};
 use crate::resources::volumes::csi::held::{Held, Id, VolumeLock};
 use crate::resources::{devices, release};
@@ -103,7 +103,7 @@ impl Host {
 impl Throttle {
     #[deprecated(since = "0.6.0")]
     pub async fn start(&self) -> StartPermit<'_> {
-        self.start_for(Owner::default()).await
+        self.start_for(Owner::default(), Work::New).await
     }
 
     #[deprecated(since = "0.6.0")]

@@ -76,9 +76,18 @@ struct Ledger {
     clock: u64,
 }
 
+/// The order among the waiters of one namespace.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Work {
+    /// It completes something that an earlier share began.
+    Begun,
+    New,
+}
+
 struct Waiter {
     owner: Owner,
     amount: usize,
+    work: Work,
     /// When it arrived, or when its namespace was last served.
     turn: u64,
     /// Dropped to wake the waiter.
@@ -114,8 +123,12 @@ impl Shares {
 
     /// Waits until there is room for `amount`. A caller that is cancelled holds nothing.
     pub(crate) async fn wait(&self, owner: Owner, amount: usize) -> Share {
+        self.wait_as(Work::New, owner, amount).await
+    }
+
+    pub(crate) async fn wait_as(&self, work: Work, owner: Owner, amount: usize) -> Share {
         let (wake, woken) = oneshot::channel();
-        let ticket = Some(self.0.lock().enqueue(owner.clone(), amount, wake));
+        let ticket = Some(self.0.lock().enqueue(work, owner.clone(), amount, wake));
         let share = Share {
             shares: self.clone(),
             owner,
@@ -202,7 +215,7 @@ impl Ledger {
     }
 
     /// Returns the ticket. No earlier waiter fits, so one that does passes nobody who could have been served.
-    fn enqueue(&mut self, owner: Owner, amount: usize, wake: oneshot::Sender<()>) -> u64 {
+    fn enqueue(&mut self, work: Work, owner: Owner, amount: usize, wake: oneshot::Sender<()>) -> u64 {
         self.clock += 1;
         let turn = self.clock;
         if self.check(&owner, amount).is_ok() {
@@ -213,6 +226,7 @@ impl Ledger {
                 Waiter {
                     owner,
                     amount,
+                    work,
                     turn,
                     _wake: wake,
                 },
@@ -237,7 +251,8 @@ impl Ledger {
     fn next_ticket(&self) -> Option<u64> {
         let waiting = self.waiting.iter();
         let fitting = waiting.filter(|(_, waiter)| self.check(&waiter.owner, waiter.amount).is_ok());
-        let first = fitting.min_by_key(|(_, waiter)| (self.of_namespace(&waiter.owner), waiter.turn));
+        let first =
+            fitting.min_by_key(|(_, waiter)| (self.of_namespace(&waiter.owner), waiter.turn, waiter.work));
         first.map(|(ticket, _)| *ticket)
     }
 }
@@ -288,25 +303,42 @@ mod tests {
         assert!(shares.take(Owner::pod("n", "u"), 28).is_ok());
     }
 
-    #[test]
-    fn namespaces_take_turns_for_a_single_slot() {
+    /// The order in which these waiters get a single slot that the namespace `a` holds.
+    fn order_of(waiters: &[(&str, Work)]) -> Vec<usize> {
         let shares = Shares::new(Pool::slots("pulls", 1));
         let mut held = shares.take(Owner::namespace("a"), 1).unwrap();
-        let mut queue =
-            Vec::from(["a", "a", "a", "b", "c"].map(|name| Box::pin(shares.wait(Owner::namespace(name), 1))));
-        assert!(queue.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
-        let mut order = String::new();
+        let wait = |(name, work): &(&str, Work)| Box::pin(shares.wait_as(*work, Owner::namespace(name), 1));
+        let mut queue: BTreeMap<_, _> = waiters.iter().map(wait).enumerate().collect();
+        assert!(queue.values_mut().all(|waiter| waiter.now_or_never().is_none()));
+        let mut order = Vec::new();
         while !queue.is_empty() {
             drop(held);
-            let mut waiters = queue.iter_mut().enumerate();
-            let (at, share) = waiters
-                .find_map(|(at, waiter)| Some((at, waiter.now_or_never()?)))
-                .unwrap();
-            order += &share.owner.namespace;
-            held = share;
-            drop(queue.remove(at));
+            let served = queue
+                .iter_mut()
+                .find_map(|(at, waiter)| Some((*at, waiter.now_or_never()?)));
+            let at;
+            (at, held) = served.unwrap();
+            order.push(at);
+            queue.remove(&at);
         }
-        assert_eq!(order, "abcaa");
+        order
+    }
+
+    #[test]
+    fn namespaces_take_turns_for_a_single_slot() {
+        let waiters = ["a", "a", "a", "b", "c"].map(|name| (name, Work::New));
+        assert_eq!(order_of(&waiters), [0, 3, 4, 1, 2]);
+    }
+
+    #[test]
+    fn begun_work_passes_only_the_waiters_of_its_namespace() {
+        let waiters = [
+            ("a", Work::New),
+            ("a", Work::New),
+            ("b", Work::New),
+            ("a", Work::Begun),
+        ];
+        assert_eq!(order_of(&waiters), [0, 2, 3, 1]);
     }
 
     #[test]

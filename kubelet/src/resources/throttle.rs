@@ -2,7 +2,7 @@
 //!
 //! A removal waits at most `REMOVALS_HELD_LONGEST`, and not at all when more than `REMOVALS_HELD_MAX` are queued.
 
-use super::shares::{Exceeded, Owner, Share, Shares};
+use super::shares::{Exceeded, Owner, Share, Shares, Work};
 use crate::rules::runtime::labels;
 use crate::settings::limits;
 use crate::settings::pools::{self, Pool};
@@ -54,10 +54,10 @@ impl Throttle {
     }
 
     /// Waits for a permit to create a sandbox or a container.
-    pub(crate) async fn start_for(&self, owner: Owner) -> StartPermit<'_> {
+    pub(crate) async fn start_for(&self, owner: Owner, work: Work) -> StartPermit<'_> {
         let active = self.stop();
         StartPermit {
-            _share: self.starts.wait(owner, 1).await,
+            _share: self.starts.wait_as(work, owner, 1).await,
             _active: active,
         }
     }
@@ -124,8 +124,8 @@ mod tests {
     #[tokio::test]
     async fn removals_wait_for_starts_and_stops() {
         let throttle = Throttle::new(1);
-        let first = throttle.start_for(Owner::default()).await;
-        let mut second = pin!(throttle.start_for(Owner::default()));
+        let first = throttle.start_for(Owner::default(), Work::New).await;
+        let mut second = pin!(throttle.start_for(Owner::default(), Work::New));
         assert!(poll!(&mut second).is_pending());
         let mut removal = pin!(throttle.removal_within(Owner::default(), LONG));
         assert!(poll!(&mut removal).is_pending());
@@ -147,7 +147,7 @@ mod tests {
     #[tokio::test]
     async fn a_removal_is_held_only_so_long() {
         let throttle = Throttle::new(1);
-        let _start = throttle.start_for(Owner::default()).await;
+        let _start = throttle.start_for(Owner::default(), Work::New).await;
         let removal = throttle.removal_within(Owner::default(), Duration::ZERO);
         assert!(tokio::time::timeout(LONG, removal).await.is_ok());
     }
@@ -155,7 +155,7 @@ mod tests {
     #[tokio::test]
     async fn so_many_removals_wait_and_no_more() {
         let throttle = Throttle::new(1);
-        let _start = throttle.start_for(Owner::default()).await;
+        let _start = throttle.start_for(Owner::default(), Work::New).await;
         let removal = || Box::pin(throttle.removal_within(Owner::default(), LONG));
         let mut held: Vec<_> = (0..limits::REMOVALS_HELD_MAX).map(|_| removal()).collect();
         for one in &mut held {

@@ -3,7 +3,7 @@
 use super::stop::Target;
 use super::{Next, Worker};
 use crate::resources::activity::{self, ACTIVITY};
-use crate::resources::shares::{Exceeded, Owner};
+use crate::resources::shares::{Exceeded, Owner, Work};
 use crate::resources::volumes::MountError;
 use crate::resources::volumes::setup::Context;
 use crate::resources::{cri, user_namespaces};
@@ -106,7 +106,7 @@ impl Worker {
                     );
                 }
                 let host = self.host.clone();
-                let _permit = host.turns.start_for(Owner::of(&self.pod)).await;
+                let _permit = host.turns.start_for(Owner::of(&self.pod), Work::New).await;
                 let created = self.create_sandbox(attempt).await;
                 self.count_sandbox(created);
                 return created;

@@ -4,7 +4,8 @@ use super::Worker;
 use super::stop::Target;
 use crate::resources::activity::{self, ACTIVITY};
 use crate::resources::images;
-use crate::resources::shares::Owner;
+use crate::resources::shares::{Owner, Work};
+use crate::resources::throttle::{StartPermit, Throttle};
 use crate::resources::volumes::Volumes;
 use crate::rules::budget::{self, Budget};
 use crate::rules::plan::actions::{Start, Waiting};
@@ -154,6 +155,20 @@ impl Worker {
         );
     }
 
+    /// First starts go ahead, or no pod of a large Deployment would run before all of them have sandboxes.
+    async fn wait_for_slot<'a>(&mut self, throttle: &'a Throttle, start: &Start) -> Option<StartPermit<'a>> {
+        let work = if start.restart_count == 0 {
+            Work::Begun
+        } else {
+            Work::New
+        };
+        let permit = self
+            .reporting(throttle.start_for(Owner::of(&self.pod), work))
+            .await;
+        // The runtime can hang on a network volume, and must not keep a start slot from other pods then.
+        (!Volumes::wait_for_others(&self.pod)).then_some(permit)
+    }
+
     async fn try_start(&mut self, start: &Start, container: &Container) -> Result<(), Failure> {
         if let Err(error) = &self.amounts {
             return Err(self.creation_failed(start, CONFIG_ERROR, &error.to_string()));
@@ -185,9 +200,7 @@ impl Worker {
         }
         let pinned = self.pin(&start.name, &mut config).await;
         pinned.map_err(|error| self.creation_failed(start, CONFIG_ERROR, &error.to_string()))?;
-        // The runtime can hang on a network volume, and must not keep a start slot from other pods then.
-        let permit = self.reporting(host.turns.start_for(Owner::of(&self.pod))).await;
-        let permit = (!Volumes::wait_for_others(&self.pod)).then_some(permit);
+        let permit = self.wait_for_slot(&host.turns, start).await;
         let began = Instant::now();
         let id = self.create(start, config).await?;
         let (cri, created) = (host.cri.clone(), id.clone());
