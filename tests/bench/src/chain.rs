@@ -1,6 +1,8 @@
 //! The event chain, from kubectl to running containers and back, timed by watching from outside; below the medians
 //! the components' own numbers say where the time of a round goes.
 
+mod runtime;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -49,6 +51,9 @@ pub struct Options {
     /// Also time the first connection to port 80 of a Service for the pods; run this on a node
     #[arg(long)]
     service: bool,
+    /// Also time the same starts by the runtime alone; this needs a local cluster, whose kubelet pauses meanwhile
+    #[arg(long, requires = "run_dir")]
+    runtime_alone: bool,
 }
 
 /// When things were seen, counted from the start of kubectl.
@@ -64,6 +69,7 @@ struct Seen {
     ready_last: Duration,
     answered: Duration,
     gone: Duration,
+    runtime_alone: Duration,
 }
 
 /// What has been seen of one pod.
@@ -88,6 +94,7 @@ const ROWS: &[Row] = &[
     ("all Running", |seen| seen.running_last),
     ("all Ready", |seen| seen.ready_last),
     ("deleted to gone", |seen| seen.gone),
+    ("runtime alone", |seen| seen.runtime_alone),
 ];
 
 /// Runs all rounds and prints a table of medians in seconds.
@@ -124,6 +131,12 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         );
         after.print_since(&before, options.rounds);
         println!();
+        if let Some(run_dir) = options.run_dir.as_ref().filter(|_| options.runtime_alone) {
+            for seen in &mut rounds {
+                tokio::time::sleep(REST).await;
+                seen.runtime_alone = runtime::time_starts(run_dir, &options.image, replicas).await?;
+            }
+        }
         columns.push(rounds);
     }
     print_medians(options, &columns);
