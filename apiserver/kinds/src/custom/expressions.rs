@@ -4,6 +4,7 @@
 //! a warning for a value that an update leaves unchanged.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use keelson_cel::schema::{Declaration, Untyped};
@@ -170,7 +171,7 @@ impl Expressions {
             is_for_unchanged: false,
         };
         // The reason for stopping early is already among the errors.
-        let _ = judge.value(self, path, new, old, false);
+        let _ = judge.value(self, &Place::Start(path), new, old, false);
     }
 
     /// The rules that unchanged values break. They have their own allowance, so that their cost refuses no update.
@@ -184,7 +185,7 @@ impl Expressions {
             is_for_unchanged: true,
         };
         // Stopping early only loses warnings.
-        let _ = own.run(|| judge.value(self, "", new, Some(old), false));
+        let _ = own.run(|| judge.value(self, &Place::Start(""), new, Some(old), false));
         // This fails only if the request had stopped already, which its handler checks.
         let _ = request.spend(limit - own.left());
         broken.0.iter().map(ToString::to_string).collect()
@@ -231,6 +232,30 @@ impl Rule {
     }
 }
 
+/// Where a value is. It is formatted only for an error, which few values have.
+enum Place<'a> {
+    Start(&'a str),
+    Field(&'a Place<'a>, &'a str),
+    /// An index of a list, or a key of a map.
+    Entry(&'a Place<'a>, &'a dyn fmt::Display),
+}
+
+impl Place<'_> {
+    fn is_root(&self) -> bool {
+        matches!(self, Self::Start(""))
+    }
+}
+
+impl fmt::Display for Place<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Start(text) | Self::Field(Self::Start(""), text) => f.write_str(text),
+            Self::Field(parent, name) => write!(f, "{parent}.{name}"),
+            Self::Entry(parent, key) => write!(f, "{parent}[{key}]"),
+        }
+    }
+}
+
 /// The rest of the rules is not run.
 struct Ended;
 
@@ -246,7 +271,7 @@ impl Judge<'_> {
     fn value(
         &mut self,
         of: &Expressions,
-        path: &str,
+        path: &Place<'_>,
         value: &Value,
         old: Option<&Value>,
         unchanged: bool,
@@ -263,17 +288,13 @@ impl Judge<'_> {
         match value {
             Value::Object(map) => {
                 for (name, value) in map {
-                    let is_ratcheted =
-                        !path.is_empty() || !super::rules::TYPE_FIELDS.contains(&name.as_str());
+                    let is_ratcheted = !path.is_root() || !super::rules::TYPE_FIELDS.contains(&name.as_str());
                     let old = old.and_then(|old| old.get(name)).filter(|_| is_ratcheted);
                     let unchanged = unchanged && is_ratcheted;
                     if let Some(below) = of.properties.get(name) {
-                        let dot = if path.is_empty() { "" } else { "." };
-                        let path = excerpt::of(format_args!("{path}{dot}{name}"));
-                        self.value(below, &path, value, old, unchanged)?;
+                        self.value(below, &Place::Field(path, name), value, old, unchanged)?;
                     } else if let Some(below) = &of.additional {
-                        let path = excerpt::of(format_args!("{path}[{name}]"));
-                        self.value(below, &path, value, old, unchanged)?;
+                        self.value(below, &Place::Entry(path, name), value, old, unchanged)?;
                     }
                 }
             }
@@ -285,8 +306,7 @@ impl Judge<'_> {
                         true => None,
                         false => before.get(&of.keys_of(item)).copied(),
                     };
-                    let path = excerpt::of(format_args!("{path}[{index}]"));
-                    self.value(below, &path, item, old, unchanged)?;
+                    self.value(below, &Place::Entry(path, &index), item, old, unchanged)?;
                 }
             }
             _ => {}
@@ -297,7 +317,7 @@ impl Judge<'_> {
     fn rules(
         &mut self,
         of: &Expressions,
-        path: &str,
+        path: &Place<'_>,
         value: &Value,
         old: Option<&Value>,
         unchanged: bool,
@@ -342,9 +362,10 @@ impl Judge<'_> {
         Ok(())
     }
 
-    fn refuse(&mut self, of: &Expressions, path: &str, detail: String) {
+    fn refuse(&mut self, of: &Expressions, path: &Place<'_>, detail: String) {
         if !self.is_for_unchanged {
-            self.errors.invalid(&place(path), of.kind.as_str(), detail);
+            self.errors
+                .invalid(&place(&excerpt::of(path)), of.kind.as_str(), detail);
         }
     }
 
@@ -354,7 +375,7 @@ impl Judge<'_> {
         value: &Value,
         rule: &Rule,
         compiled: &Compiled,
-        path: &str,
+        path: &Place<'_>,
         variables: &dyn Variables,
     ) {
         let made = compiled.message.as_ref().and_then(|message| {
@@ -366,7 +387,7 @@ impl Judge<'_> {
             "" => format!("failed rule: {}", rule.text),
             message => message.to_owned(),
         });
-        let path = match (path, rule.field_path.as_str()) {
+        let path = match (excerpt::of(path).as_str(), rule.field_path.as_str()) {
             ("", only) | (only, "") => place(only),
             (path, field) => place(path).child(field),
         };
@@ -384,7 +405,7 @@ impl Judge<'_> {
         &mut self,
         of: &Expressions,
         rule: &Rule,
-        path: &str,
+        path: &Place<'_>,
         error: &EvaluateError,
     ) -> Result<(), Ended> {
         let name = rule.name();
