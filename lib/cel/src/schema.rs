@@ -256,7 +256,9 @@ pub(crate) fn escape(name: &str) -> Cow<'_, str> {
     if RESERVED.contains(&name) || matches!(name, "false" | "in" | "null" | "true") {
         return format!("__{name}__").into();
     }
-    if !name.contains(['-', '.', '/']) && !name.contains("__") {
+    // This runs for every property that a rule reads, and nearly all pass the first test.
+    let is_plain = |name: &str| !name.contains(['-', '.', '/']) && !name.contains("__");
+    if name.bytes().all(|byte| byte.is_ascii_alphanumeric()) || is_plain(name) {
         return name.into();
     }
     let name = name.replace("__", "__underscores__").replace('.', "__dot__");
