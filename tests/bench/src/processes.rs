@@ -150,6 +150,18 @@ pub fn machine_cpu_us() -> anyhow::Result<u64> {
     Ok(busy * 10_000)
 }
 
+/// Runs a command. If it fails, the error is its standard error.
+pub(crate) fn succeed(command: &mut std::process::Command) -> anyhow::Result<()> {
+    let output = command.output();
+    let output = output.with_context(|| format!("cannot run {}", command.get_program().display()))?;
+    anyhow::ensure!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

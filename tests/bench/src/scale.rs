@@ -5,8 +5,10 @@ mod compare;
 mod crds;
 mod delivery;
 mod endurance;
+mod failover;
 mod growth;
 mod idle;
+mod instructions;
 mod nodes;
 mod overload;
 mod plane;
@@ -55,6 +57,8 @@ enum Run {
     Endurance(endurance::Options),
     /// A large cluster: memory, latency during a rollout, and node health after an API server restart
     Capacity(workloads::Capacity),
+    /// A large cluster with three control nodes: node health and a rollout after the loss of one
+    Failover(failover::Options),
     /// Latency during and after several times the writes that the API server can serve
     Overload(overload::Options),
     /// Memory and disk while pods are replaced continuously
@@ -84,6 +88,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         Run::Worker(options) => idle::worker(options).await,
         Run::Endurance(options) => endurance::run(options).await,
         Run::Capacity(options) => workloads::capacity(&programs, options).await,
+        Run::Failover(options) => failover::run(&programs, options).await,
         Run::Overload(options) => overload::run(&programs, options).await,
         Run::Growth(options) => growth::run(&programs, options).await,
         Run::Churn(options) => workloads::churn(&programs, options).await,

@@ -2,6 +2,7 @@
 //!
 //! Left out: credentials other than a client certificate.
 
+use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
@@ -9,14 +10,15 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
+use futures::FutureExt;
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use kube::client::ConfigExt;
 use tokio::net::{TcpSocket, TcpStream};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::ClientConfig;
@@ -27,6 +29,8 @@ const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 1 << 30;
 /// A worker's programs ping a connection that has been silent for this long.
 const PING_AFTER_IDLE: Duration = Duration::from_secs(30);
+/// How long a worker's balancer keeps the connections to a server that it has left.
+const DRAIN: Duration = Duration::from_millis(500);
 /// The loopback address of the first worker.
 const FIRST_WORKER: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
 
@@ -37,8 +41,10 @@ pub const STRATEGIC: &str = "application/strategic-merge-patch+json";
 pub const APPLY: &str = "application/apply-patch+yaml";
 
 /// Where the cluster is; the TLS configuration says who we are.
+#[derive(Clone)]
 pub struct Cluster {
-    address: String,
+    /// Only a worker's balancer changes it.
+    pub address: watch::Receiver<String>,
     name: ServerName<'static>,
     tls: Arc<ClientConfig>,
     /// The number of the simulated worker that connects.
@@ -60,7 +66,7 @@ impl Cluster {
             .context("use the kubeconfig's certificates")?;
         tls.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Self {
-            address: format!("{host}:{port}"),
+            address: watch::channel(format!("{host}:{port}")).1,
             name: ServerName::try_from(name).context("the server's name")?,
             tls: Arc::new(tls),
             worker: None,
@@ -84,47 +90,70 @@ impl Cluster {
         }
     }
 
+    /// The same cluster at one of its API servers.
+    pub fn at(&self, server: &str) -> Self {
+        Self {
+            address: watch::channel(server.to_owned()).1,
+            ..self.clone()
+        }
+    }
+
     /// The same cluster without credentials, and without a session to resume.
     pub fn anonymous(&self) -> anyhow::Result<Self> {
+        let mut tls = keelson_base::any_server_config(None)?;
+        tls.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Self {
             address: self.address.clone(),
             name: self.name.clone(),
-            tls: Arc::new(keelson_base::any_server_config(None)?),
+            tls: Arc::new(tls),
             worker: self.worker,
             is_node_program: false,
         })
     }
 
     /// On loopback each worker has its own address, because one address has only 28,000 ports.
-    async fn dial(&self) -> std::io::Result<TcpStream> {
-        match (self.worker, self.address.parse::<SocketAddr>()) {
+    async fn dial(&self, address: &str) -> std::io::Result<TcpStream> {
+        match (self.worker, address.parse::<SocketAddr>()) {
             (Some(number), Ok(server)) if server.is_ipv4() && server.ip().is_loopback() => {
                 let socket = TcpSocket::new_v4()?;
                 let own = Ipv4Addr::from_bits(FIRST_WORKER.to_bits() + number);
                 socket.bind(SocketAddr::from((own, 0)))?;
                 socket.connect(server).await
             }
-            _ => TcpStream::connect(&self.address).await,
+            _ => TcpStream::connect(address).await,
         }
     }
 
-    async fn handshake(&self, tls: Arc<ClientConfig>) -> anyhow::Result<TokioIo<TlsStream<TcpStream>>> {
-        let stream = self
-            .dial()
-            .await
-            .with_context(|| format!("connect to {}", self.address))?;
+    async fn handshake(
+        &self,
+        address: &str,
+        tls: Arc<ClientConfig>,
+    ) -> anyhow::Result<TokioIo<TlsStream<TcpStream>>> {
+        let stream = self.dial(address).await;
+        let stream = stream.with_context(|| format!("connect to {address}"))?;
         stream.set_nodelay(true)?;
         let stream = TlsConnector::from(tls)
             .connect(self.name.clone(), stream)
             .await
-            .with_context(|| format!("TLS with {}", self.address))?;
+            .with_context(|| format!("TLS with {address}"))?;
         Ok(TokioIo::new(stream))
     }
 
-    /// A connection of its own.
+    /// A connection of its own. It ends when a worker's balancer leaves the server.
     pub async fn connect(&self) -> anyhow::Result<Connection> {
-        let stream = self.handshake(self.tls.clone()).await?;
-        let (sender, connection) = http2::Builder::new(TokioExecutor::new())
+        let mut choice = self.address.clone();
+        let address = choice.borrow_and_update().clone();
+        let mut switched = Box::pin(async move {
+            match choice.changed().await {
+                Ok(()) => tokio::time::sleep(DRAIN).await,
+                Err(_) => std::future::pending().await,
+            }
+        });
+        let stream = tokio::select! {
+            stream = self.handshake(&address, self.tls.clone()) => stream?,
+            () = &mut switched => bail!(std::io::Error::from(ErrorKind::ConnectionReset)),
+        };
+        let (sender, connection) = http2::Builder::new(Until(switched.shared()))
             .timer(TokioTimer::new())
             .keep_alive_interval(self.worker.map(|_| PING_AFTER_IDLE))
             .initial_stream_window_size(STREAM_WINDOW)
@@ -135,19 +164,19 @@ impl Cluster {
         tokio::spawn(connection);
         Ok(Connection {
             sender: Sender::Http2(sender),
-            authority: self.address.as_str().into(),
+            authority: address.into(),
         })
     }
 
     /// A connection that carries one request at a time.
     pub async fn connect_http1(&self) -> anyhow::Result<Connection> {
-        let mut tls = ClientConfig::clone(&self.tls);
+        let (mut tls, address) = (ClientConfig::clone(&self.tls), self.address.borrow().clone());
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
-        let (sender, connection) = http1::handshake(self.handshake(Arc::new(tls)).await?).await?;
+        let (sender, connection) = http1::handshake(self.handshake(&address, Arc::new(tls)).await?).await?;
         tokio::spawn(connection);
         Ok(Connection {
             sender: Sender::Http1(Arc::new(Mutex::new(sender))),
-            authority: self.address.as_str().into(),
+            authority: address.into(),
         })
     }
 
@@ -157,6 +186,26 @@ impl Cluster {
             connections.push(self.connect().await?);
         }
         Ok(connections)
+    }
+}
+
+/// Runs hyper's tasks for a connection until a future ends. Dropping them closes the socket.
+#[derive(Clone)]
+struct Until<E>(E);
+
+impl<E, F> hyper::rt::Executor<F> for Until<E>
+where
+    E: Future<Output = ()> + Clone + Send + 'static,
+    F: Future + Send + 'static,
+{
+    fn execute(&self, task: F) {
+        let end = self.0.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                _ = task => {}
+                () = end => {}
+            }
+        });
     }
 }
 

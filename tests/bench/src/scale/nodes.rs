@@ -4,6 +4,7 @@
 //! without sending every EndpointSlice of the way there to every worker.
 
 mod authority;
+mod balancer;
 mod heartbeats;
 mod link;
 mod pods;
@@ -21,9 +22,11 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
+use tokio::sync::watch::{Receiver, channel};
 use tokio::task::JoinSet;
 
 use self::authority::Authority;
+use self::balancer::Balancer;
 use self::heartbeats::LEASES;
 pub use self::link::Incidents;
 use self::link::{Link, Tally};
@@ -57,6 +60,8 @@ pub struct Nodes {
     pub control_node: String,
     count: usize,
     cluster: Cluster,
+    /// The server that each worker's balancer has chosen. With one control node, this is empty.
+    choices: Vec<Receiver<String>>,
     /// Without it, all programs use the kubeconfig's credentials.
     authority: Option<Authority>,
     tally: Arc<Tally>,
@@ -84,7 +89,8 @@ impl Nodes {
         let (kubeconfig, bench) = (plane.kubeconfig(), plane.connect().await?);
         registration::grant_rights(&bench.connections[0]).await?;
         registration::create_add_on_objects(&bench, count).await?;
-        let nodes = Self::join(&kubeconfig, count).await?;
+        let authority = Some(Authority::beside(&kubeconfig)?);
+        let nodes = Self::register_with(&kubeconfig, count, authority, &plane.api_servers).await?;
         until("no node is tainted", async || {
             tokio::time::sleep(Duration::from_secs(1)).await;
             plane.check()?;
@@ -96,18 +102,19 @@ impl Nodes {
 
     /// Registers nodes with their own identities. The cluster's CA must be in `pki` beside the kubeconfig.
     pub async fn join(kubeconfig: &Path, count: usize) -> anyhow::Result<Self> {
-        Self::register_with(kubeconfig, count, Some(Authority::beside(kubeconfig)?)).await
+        Self::register_with(kubeconfig, count, Some(Authority::beside(kubeconfig)?), &[]).await
     }
 
     /// Registers nodes that act as the kubeconfig's user.
     pub async fn register(kubeconfig: &Path, count: usize) -> anyhow::Result<Self> {
-        Self::register_with(kubeconfig, count, None).await
+        Self::register_with(kubeconfig, count, None, &[]).await
     }
 
     async fn register_with(
         kubeconfig: &Path,
         count: usize,
         authority: Option<Authority>,
+        servers: &[String],
     ) -> anyhow::Result<Self> {
         let bench = Bench::connect(kubeconfig).await?;
         registration::create_nodes(&bench, count).await?;
@@ -115,6 +122,7 @@ impl Nodes {
             control_node: "bench".to_owned(),
             count,
             cluster: bench.cluster,
+            choices: Vec::new(),
             authority,
             tally: Arc::default(),
             running: Arc::default(),
@@ -122,6 +130,9 @@ impl Nodes {
             tasks: JoinSet::new(),
         };
         for number in 0..count {
+            if servers.len() > 1 {
+                nodes.balance(number, servers)?;
+            }
             let link = nodes.link(number, &KUBELET)?;
             nodes.tasks.spawn(heartbeats::keep_lease(link.clone()));
             nodes.tasks.spawn(heartbeats::report_status(link.clone()));
@@ -133,6 +144,31 @@ impl Nodes {
         Ok(nodes)
     }
 
+    fn balance(&mut self, number: usize, servers: &[String]) -> anyhow::Result<()> {
+        let (choice, chosen) = channel(servers[number % servers.len()].clone());
+        let balancer = Balancer {
+            cluster: self.cluster.for_worker(number, None, false).anonymous()?,
+            servers: servers.to_vec(),
+            choice,
+            phase: self.phase(number),
+        };
+        self.tasks.spawn(balancer.run());
+        self.choices.push(chosen);
+        Ok(())
+    }
+
+    fn phase(&self, number: usize) -> f64 {
+        number as f64 / self.count as f64
+    }
+
+    /// How many workers use this API server.
+    pub fn users_of(&self, server: &str) -> usize {
+        self.choices
+            .iter()
+            .filter(|choice| *choice.borrow() == server)
+            .count()
+    }
+
     fn link(&self, number: usize, program: &Program) -> anyhow::Result<Arc<Link>> {
         let node = registration::name(number);
         let tls = self
@@ -140,9 +176,14 @@ impl Nodes {
             .as_ref()
             .map(|authority| authority.client(&program.user(&node), program.group));
         let is_node_program = program.role == Role::AddOn;
-        let cluster = self.cluster.for_worker(number, tls.transpose()?, is_node_program);
-        let phase = number as f64 / self.count as f64;
-        Ok(Arc::new(Link::new(cluster, self.tally.clone(), node, phase)))
+        let mut cluster = self.cluster.for_worker(number, tls.transpose()?, is_node_program);
+        cluster.address = self.choices.get(number).unwrap_or(&cluster.address).clone();
+        Ok(Arc::new(Link::new(
+            cluster,
+            self.tally.clone(),
+            node,
+            self.phase(number),
+        )))
     }
 
     /// Starts the workers' other programs and the kubelets' other watches, and waits until all watches are open.

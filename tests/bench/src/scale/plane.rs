@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::net::TcpListener;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
@@ -10,11 +11,11 @@ use keelson_testkit::upstream;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::until;
 use super::working_set::Cgroup;
+use super::{instructions, until};
 use crate::api::connection::JSON;
 use crate::api::{Bench, objects};
-use crate::processes::{cpu_us, memory_mib};
+use crate::processes::{cpu_us, memory_mib, succeed};
 
 pub const NAMES: [&str; 4] = [
     "kube-store",
@@ -32,6 +33,7 @@ pub type PerProcess = Vec<f64>;
 pub struct Programs {
     kubeadm: PathBuf,
     servers: [PathBuf; 4],
+    counts_instructions: bool,
 }
 
 impl Programs {
@@ -39,6 +41,15 @@ impl Programs {
         Self {
             kubeadm: dir.join("kubeadm"),
             servers: NAMES.map(|name| dir.join(name)),
+            counts_instructions: false,
+        }
+    }
+
+    /// With `true`, the servers run under callgrind.
+    pub fn counting_instructions(&self, counts_instructions: bool) -> Self {
+        Self {
+            counts_instructions,
+            ..self.clone()
         }
     }
 
@@ -70,8 +81,8 @@ impl Programs {
             program
         });
         Ok(Self {
-            kubeadm: self.kubeadm.clone(),
             servers,
+            ..self.clone()
         })
     }
 }
@@ -94,6 +105,8 @@ impl Drop for Process {
 pub struct Plane {
     processes: Vec<Process>,
     dir: tempfile::TempDir,
+    /// The address of each control node's API server.
+    pub api_servers: Vec<String>,
 }
 
 /// An instrumented program writes its profile only when it ends in order. The store goes last.
@@ -111,15 +124,43 @@ impl Drop for Plane {
     }
 }
 
-fn flags(api: u16, client: u16, peer: u16, controllers: &str) -> [String; 4] {
-    let [client, peer] = [client, peer].map(|port| format!("https://127.0.0.1:{port}"));
+/// Where the servers of one control node listen.
+#[derive(Clone, Copy)]
+struct Ports {
+    api: u16,
+    client: u16,
+    peer: u16,
+}
+
+impl Ports {
+    fn free(nodes: usize) -> anyhow::Result<Vec<Self>> {
+        let listeners: Vec<_> = (0..3 * nodes)
+            .map(|_| TcpListener::bind("127.0.0.1:0"))
+            .collect::<Result<_, _>>()?;
+        let ports = listeners.iter().map(|listener| Ok(listener.local_addr()?.port()));
+        let ports = ports.collect::<anyhow::Result<Vec<_>>>()?;
+        let each = ports.as_chunks().0.iter();
+        Ok(each
+            .map(|&[api, client, peer]| Self { api, client, peer })
+            .collect())
+    }
+}
+
+fn flags(own: Ports, all: &[Ports], controllers: &str) -> [String; 4] {
+    let url = |port| format!("https://127.0.0.1:{port}");
+    let (api, client, peer) = (own.api, url(own.client), url(own.peer));
+    let members = all
+        .iter()
+        .map(|node| format!("bench-{}={}", node.api, url(node.peer)));
+    let members = Vec::from_iter(members).join(",");
     let unlimited = "--secure-port=0 --kube-api-qps=100000 --kube-api-burst=100000";
     [
         format!(
-            "--name=bench --data-dir=store --listen-client-urls={client} --advertise-client-urls={client} \
-             --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} --initial-cluster=bench={peer} \
+            "--name=bench-{api} --data-dir=store --listen-client-urls={client} --advertise-client-urls={client} \
+             --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} --initial-cluster={members} \
              --cert-file=pki/etcd/server.crt --key-file=pki/etcd/server.key --trusted-ca-file=pki/etcd/ca.crt \
-             --client-cert-auth --peer-cert-file=pki/etcd/peer.crt --peer-key-file=pki/etcd/peer.key"
+             --client-cert-auth --peer-cert-file=pki/etcd/peer.crt --peer-key-file=pki/etcd/peer.key \
+             --peer-trusted-ca-file=pki/etcd/ca.crt --peer-client-cert-auth"
         ),
         format!(
             "--secure-port={api} --bind-address=127.0.0.1 --advertise-address=127.0.0.1 \
@@ -135,6 +176,32 @@ fn flags(api: u16, client: u16, peer: u16, controllers: &str) -> [String; 4] {
         ),
         format!("--kubeconfig=scheduler.conf {unlimited}"),
     ]
+}
+
+/// A new directory with certificates and kubeconfigs. A further node shares the certificates of the `first`.
+fn write_credentials(
+    programs: &Programs,
+    api: u16,
+    first: Option<&Plane>,
+) -> anyhow::Result<tempfile::TempDir> {
+    let dir = tempfile::tempdir()?;
+    let run_phase = |phase| {
+        let line = format!(
+            "init phase {phase} --node-name=bench --service-manager=supervisor \
+             --apiserver-advertise-address=127.0.0.1 --apiserver-bind-port={api} --state-dir"
+        );
+        succeed(
+            Command::new(&programs.kubeadm)
+                .args(line.split_whitespace())
+                .arg(dir.path()),
+        )
+    };
+    match first {
+        Some(first) => std::os::unix::fs::symlink(first.pki(""), dir.path().join("pki"))?,
+        None => run_phase("certs")?,
+    }
+    run_phase("kubeconfig")?;
+    Ok(dir)
 }
 
 impl Plane {
@@ -155,61 +222,72 @@ impl Plane {
         Self::start_first(programs, API_SERVER + 1, "", None).await
     }
 
+    /// Control nodes whose stores form one cluster.
+    pub async fn start_several(programs: &Programs, nodes: usize) -> anyhow::Result<Vec<Self>> {
+        Self::start_nodes(programs, nodes, NAMES.len(), "", None).await
+    }
+
     async fn start_first(
         programs: &Programs,
         count: usize,
         controllers: &str,
         cgroup: Option<&Cgroup>,
     ) -> anyhow::Result<Self> {
-        let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0"));
-        let [api, client, peer] = listeners.map(|listener| anyhow::Ok(listener?.local_addr()?.port()));
-        let (api, client, dir) = (api?, client?, tempfile::tempdir()?);
-        for phase in ["certs", "kubeconfig"] {
-            let line = format!(
-                "init phase {phase} --node-name=bench --service-manager=supervisor \
-                 --apiserver-advertise-address=127.0.0.1 --apiserver-bind-port={api} --state-dir"
-            );
-            let output = Command::new(&programs.kubeadm)
-                .args(line.split_whitespace())
-                .arg(dir.path())
-                .output();
-            let output = output.context("cannot run kubeadm")?;
-            ensure!(
-                output.status.success(),
-                "{}",
-                String::from_utf8_lossy(&output.stderr)
-            );
-        }
-        let mut plane = Self {
-            processes: Vec::new(),
-            dir,
-        };
-        for (index, flags) in flags(api, client, peer?, controllers)
-            .iter()
-            .take(count)
-            .enumerate()
-        {
-            let mut command = Command::new(&programs.servers[index]);
-            command
-                .args(flags.split_whitespace())
-                .current_dir(plane.dir.path())
-                .stderr(File::create(plane.log(index))?);
-            let child = command
-                .spawn()
-                .with_context(|| format!("cannot start {}", NAMES[index]))?;
-            let pid = child.id();
-            plane.processes.push(Process {
-                command,
-                child,
-                earlier_cpu_us: 0,
+        Ok(Self::start_nodes(programs, 1, count, controllers, cgroup)
+            .await?
+            .remove(0))
+    }
+
+    /// Starts the first `count` programs on each node.
+    async fn start_nodes(
+        programs: &Programs,
+        nodes: usize,
+        count: usize,
+        controllers: &str,
+        cgroup: Option<&Cgroup>,
+    ) -> anyhow::Result<Vec<Self>> {
+        let (ports, mut planes) = (Ports::free(nodes)?, Vec::<Self>::new());
+        for own in &ports {
+            planes.push(Self {
+                processes: Vec::new(),
+                dir: write_credentials(programs, own.api, planes.first())?,
+                api_servers: Vec::from_iter(ports.iter().map(|node| format!("127.0.0.1:{}", node.api))),
             });
-            cgroup.map(|cgroup| cgroup.add(pid)).transpose()?;
-            if index != STORE {
-                plane.wait_ready().await?;
+        }
+        for index in 0..count {
+            for (plane, own) in planes.iter_mut().zip(&ports) {
+                let pid = plane.spawn(programs, &flags(*own, &ports, controllers)[index])?;
+                cgroup.map(|cgroup| cgroup.add(pid)).transpose()?;
+                if index != STORE {
+                    plane.wait_ready().await?;
+                }
             }
         }
-        plane.compress(programs, client)?;
-        Ok(plane)
+        planes[0].compress(programs, ports[0].client)?;
+        Ok(planes)
+    }
+
+    /// Starts the next program of `NAMES`, and returns its process ID.
+    fn spawn(&mut self, programs: &Programs, flags: &str) -> anyhow::Result<u32> {
+        let index = self.processes.len();
+        let mut command = match programs.counts_instructions {
+            true => instructions::command(&programs.servers[index]),
+            false => Command::new(&programs.servers[index]),
+        };
+        command
+            .args(flags.split_whitespace())
+            .current_dir(self.dir.path())
+            .stderr(File::create(self.log(index))?);
+        let child = command
+            .spawn()
+            .with_context(|| format!("cannot start {}", command.get_program().display()))?;
+        let pid = child.id();
+        self.processes.push(Process {
+            command,
+            child,
+            earlier_cpu_us: 0,
+        });
+        Ok(pid)
     }
 
     /// Turns the store's compression on, as `kubeadm init` does. etcd and older releases have no such command.
@@ -223,16 +301,11 @@ impl Plane {
             "compression on --endpoints=https://127.0.0.1:{port} --cacert=pki/etcd/ca.crt \
              --cert=pki/apiserver-etcd-client.crt --key=pki/apiserver-etcd-client.key"
         );
-        let output = Command::new(store)
-            .args(line.split_whitespace())
-            .current_dir(self.dir.path())
-            .output()?;
-        ensure!(
-            output.status.success(),
-            "{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
-        Ok(())
+        succeed(
+            Command::new(store)
+                .args(line.split_whitespace())
+                .current_dir(self.dir.path()),
+        )
     }
 
     fn log(&self, index: usize) -> PathBuf {
@@ -309,13 +382,28 @@ impl Plane {
         Ok(())
     }
 
-    /// Kills the API server. As under systemd, every process that ends before it is ready again is restarted.
+    /// Stops all programs without closing their connections, as a power cut does.
+    pub fn freeze(&self) -> anyhow::Result<()> {
+        let stop = |pid: u32| kill(Pid::from_raw(pid.cast_signed()), Signal::SIGSTOP);
+        Ok(self.pids().try_for_each(stop)?)
+    }
+
     pub async fn restart_api_server(&mut self) -> anyhow::Result<()> {
-        let server = &mut self.processes[API_SERVER];
-        server.earlier_cpu_us += cpu_us(server.child.id())?;
-        server.child.kill()?;
-        server.child.wait()?;
-        server.child = server.command.spawn()?;
+        self.restart(API_SERVER..API_SERVER + 1).await
+    }
+
+    pub async fn restart_all(&mut self) -> anyhow::Result<()> {
+        self.restart(0..self.processes.len()).await
+    }
+
+    /// Kills these programs. As under systemd, every one that ends before the API server is ready again is restarted.
+    async fn restart(&mut self, programs: Range<usize>) -> anyhow::Result<()> {
+        for server in &mut self.processes[programs] {
+            server.earlier_cpu_us += cpu_us(server.child.id())?;
+            server.child.kill()?;
+            server.child.wait()?;
+            server.child = server.command.spawn()?;
+        }
         until("the API server is ready", async || {
             self.restart_ended()?;
             Ok(self.is_ready().await)
@@ -334,6 +422,14 @@ impl Plane {
             }
         }
         Ok(())
+    }
+
+    fn pids(&self) -> impl Iterator<Item = u32> {
+        self.processes.iter().map(|process| process.child.id())
+    }
+
+    pub fn count_instructions(&self) -> anyhow::Result<instructions::Count> {
+        instructions::Count::start(self.pids().collect(), self.dir.path())
     }
 
     pub fn cpu_ms(&self) -> anyhow::Result<PerProcess> {

@@ -18,14 +18,14 @@ use crate::api::{fill, objects};
 use crate::processes::cpu_us;
 
 const WORKERS: usize = 5_000;
-const PODS_PER_WORKER: usize = 30;
-const REPLICAS: usize = 100;
+pub const PODS_PER_WORKER: usize = 30;
+pub const REPLICAS: usize = 100;
 /// Pods that may be on their way while the cluster is filled.
 const STARTING_MAX: usize = 500;
 /// Deployments in the measured rollout.
 const ROLLED: usize = 20;
 /// Longer than the node monitor's grace period.
-const OBSERVATION: Duration = Duration::from_secs(70);
+pub const OBSERVATION: Duration = Duration::from_secs(70);
 
 #[derive(Args, Debug)]
 pub struct Capacity {
@@ -64,7 +64,7 @@ fn collection(number: usize) -> String {
     )
 }
 
-async fn populate(
+pub async fn populate(
     plane: &mut Plane,
     nodes: usize,
     deployments: usize,
@@ -107,7 +107,7 @@ async fn populate(
     Ok(nodes)
 }
 
-async fn roll_app(connection: &Connection, number: usize, revision: u32) -> anyhow::Result<()> {
+pub async fn roll_app(connection: &Connection, number: usize, revision: u32) -> anyhow::Result<()> {
     roll(
         connection,
         &format!("{}/app-{number}", collection(number)),
@@ -224,7 +224,7 @@ impl Cost {
     }
 }
 
-fn report(when: &str, met: Incidents) {
+pub fn report(when: &str, met: Incidents) {
     println!(
         "{when}: {} refused and {} broken connections, {} lost Leases, {} throttled requests, {} expired watches",
         met.refused_connections,
