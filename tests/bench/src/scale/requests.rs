@@ -25,6 +25,7 @@ const PODS_PER_APP: usize = 8;
 const OBJECTS: usize = 100;
 /// Caches and watchers get a write after its answer.
 const DELIVERY: Duration = Duration::from_millis(200);
+const DELIVERY_UNDER_CALLGRIND: Duration = Duration::from_secs(2);
 const PODS: &str = "/api/v1/namespaces/bench-0/pods";
 const TOKEN: &str = "/api/v1/namespaces/bench-0/serviceaccounts/default/token";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/bench-0/deployments";
@@ -46,6 +47,9 @@ pub struct Options {
     /// Send from eight clients with an HTTP/1.1 connection each, instead of sixteen that share four of HTTP/2
     #[arg(long)]
     http1: bool,
+    /// Count millions of instructions instead of CPU time. This needs valgrind, and is slow, so use fewer --requests
+    #[arg(long, conflicts_with = "chart")]
+    instructions: bool,
     /// Also draw the result in this SVG file
     #[arg(long, conflicts_with = "alone")]
     chart: Option<PathBuf>,
@@ -53,8 +57,14 @@ pub struct Options {
 
 pub async fn run(ours: &Programs, options: &Options) -> anyhow::Result<()> {
     let crd = std::fs::read(&options.route_crd).context("read --route-crd")?;
-    let measure = async |programs: &Programs| Work::start(programs, options, &crd).await?.measure().await;
+    let measure = async |programs: &Programs| {
+        let programs = programs.counting_instructions(options.instructions);
+        Work::start(&programs, options, &crd).await?.measure().await
+    };
     let rows = options.sides.compare(ours, measure).await?;
+    if options.instructions {
+        println!("The figures are millions of instructions per request.");
+    }
     if let Some(file) = &options.chart {
         std::fs::write(file, chart::svg(options.sides.baseline_name(), &rows)).context("write --chart")?;
     }
@@ -68,6 +78,7 @@ struct Work {
     apps: usize,
     requests: usize,
     http1: bool,
+    instructions: bool,
 }
 
 impl Work {
@@ -89,13 +100,14 @@ impl Work {
             apps: options.apps.into(),
             requests: options.requests,
             http1: options.http1,
+            instructions: options.instructions,
         })
     }
 
     async fn measure(&self) -> anyhow::Result<Figures> {
         let deployment =
             |name: &str, revision| samples::revised_deployment(objects::pod(name), PODS_PER_APP, revision);
-        Ok(vec![
+        let mut rows = vec![
             ("create a pod, CPU ms", self.create_pods().await?),
             ("list pods by label, CPU ms", self.list_pods().await?),
             ("patch a watched pod, CPU ms", self.patch_pods().await?),
@@ -109,7 +121,15 @@ impl Work {
                 self.apply(ROUTES, samples::http_route).await?,
             ),
             ("request a pod's token, CPU ms", self.request_tokens().await?),
-        ])
+            (
+                "request an unbound token, CPU ms",
+                self.request_unbound_tokens().await?,
+            ),
+        ];
+        for (name, _) in rows.iter_mut().filter(|_| self.instructions) {
+            *name = name.trim_end_matches(", CPU ms");
+        }
+        Ok(rows)
     }
 
     fn selection(&self, number: usize) -> String {
@@ -127,7 +147,7 @@ impl Work {
             pod["metadata"]["name"] = name.as_str().into();
             (PODS.to_owned(), pod)
         });
-        let cost = self.send(Method::POST, JSON, pods).await?;
+        let cost = self.cost(Method::POST, JSON, pods).await?;
         let statuses = names
             .iter()
             .map(|name| (format!("{PODS}/{name}/status"), samples::running(name, "node")));
@@ -140,7 +160,7 @@ impl Work {
         let found = list["items"].as_array().map_or(0, Vec::len);
         ensure!(found == PODS_PER_APP, "the selector finds {found} pods");
         let lists = (0..self.requests).map(|number| (self.selection(number), Value::Null));
-        self.send(Method::GET, JSON, lists).await
+        self.cost(Method::GET, JSON, lists).await
     }
 
     async fn patch_pods(&self) -> anyhow::Result<PerProcess> {
@@ -160,7 +180,7 @@ impl Work {
             let patch = json!({"metadata": {"annotations": {"revision": number.to_string()}}});
             (format!("{PODS}/pod-{}", number % pods), patch)
         });
-        let cost = self.send(Method::PATCH, MERGE, patches).await?;
+        let cost = self.cost(Method::PATCH, MERGE, patches).await?;
         watches.wait_for_lines(pods + self.requests).await?;
         Ok(cost)
     }
@@ -177,7 +197,7 @@ impl Work {
             let patch = samples::node_report(number);
             (format!("/api/v1/nodes/node-{}/status", number % OBJECTS), patch)
         });
-        self.send(Method::PATCH, STRATEGIC, patches).await
+        self.cost(Method::PATCH, STRATEGIC, patches).await
     }
 
     /// Each token is bound to another pod, as a kubelet asks for it.
@@ -190,7 +210,13 @@ impl Work {
                 json!({"spec": {"expirationSeconds": 3_607, "boundObjectRef": bound}}),
             )
         });
-        self.send(Method::POST, JSON, requests).await
+        self.cost(Method::POST, JSON, requests).await
+    }
+
+    /// As `kubectl create token` does. Most of its cost is the signature, which is the same on both sides.
+    async fn request_unbound_tokens(&self) -> anyhow::Result<PerProcess> {
+        let requests = std::iter::repeat_n((TOKEN.to_owned(), json!({"spec": {}})), self.requests);
+        self.cost(Method::POST, JSON, requests).await
     }
 
     /// Every measured apply changes an existing object.
@@ -204,7 +230,7 @@ impl Work {
         });
         self.send(Method::PATCH, APPLY, applies.by_ref().take(OBJECTS))
             .await?;
-        self.send(Method::PATCH, APPLY, applies).await
+        self.cost(Method::PATCH, APPLY, applies).await
     }
 
     async fn clients(&self) -> anyhow::Result<Vec<Connection>> {
@@ -221,32 +247,66 @@ impl Work {
             .collect())
     }
 
-    /// Sends paths and bodies, and returns the CPU time per request. Bodies are encoded in advance.
+    /// Sends requests that are not measured.
     async fn send(
         &self,
         method: Method,
         content_type: &str,
         requests: impl Iterator<Item = (String, Value)>,
+    ) -> anyhow::Result<()> {
+        send_all(&self.clients().await?, &method, content_type, &encode(requests)).await?;
+        tokio::time::sleep(DELIVERY).await;
+        Ok(())
+    }
+
+    /// Sends paths and bodies, and returns the cost per request.
+    async fn cost(
+        &self,
+        method: Method,
+        content_type: &str,
+        requests: impl Iterator<Item = (String, Value)>,
     ) -> anyhow::Result<PerProcess> {
-        let encode = |body: Value| {
-            if body.is_null() {
-                Bytes::new()
-            } else {
-                objects::bytes(&body)
-            }
-        };
-        let requests = &Vec::from_iter(requests.map(|(path, body)| (path, encode(body))));
-        let (method, headers) = (&method, &[("content-type", content_type)]);
-        let (clients, next) = (self.clients().await?, &Cell::new(0_usize));
+        let (requests, clients) = (encode(requests), self.clients().await?);
+        let send = |requests| send_all(&clients, &method, content_type, requests);
+        if self.instructions {
+            let (earlier, counted) = requests.split_at(requests.len().saturating_sub(self.requests));
+            send(earlier).await?;
+            let count = self.plane.count_instructions()?;
+            send(counted).await?;
+            tokio::time::sleep(DELIVERY_UNDER_CALLGRIND).await;
+            return count.finish(counted.len());
+        }
         let before = self.plane.cpu_ms()?;
-        try_join_all(clients.into_iter().map(|client| async move {
-            while let Some((path, body)) = requests.get(next.replace(next.get() + 1)) {
-                client.run(method.clone(), path, headers, body.clone()).await?;
-            }
-            anyhow::Ok(())
-        }))
-        .await?;
+        send(&requests).await?;
         tokio::time::sleep(DELIVERY).await;
         self.plane.cpu_ms_each(&before, requests.len())
     }
+}
+
+/// Bodies are encoded before the measurement.
+fn encode(requests: impl Iterator<Item = (String, Value)>) -> Vec<(String, Bytes)> {
+    let encode = |body: Value| {
+        if body.is_null() {
+            Bytes::new()
+        } else {
+            objects::bytes(&body)
+        }
+    };
+    requests.map(|(path, body)| (path, encode(body))).collect()
+}
+
+async fn send_all(
+    clients: &[Connection],
+    method: &Method,
+    content_type: &str,
+    requests: &[(String, Bytes)],
+) -> anyhow::Result<()> {
+    let (headers, next) = (&[("content-type", content_type)], &Cell::new(0_usize));
+    let each = clients.iter().map(|client| async move {
+        while let Some((path, body)) = requests.get(next.replace(next.get() + 1)) {
+            client.run(method.clone(), path, headers, body.clone()).await?;
+        }
+        anyhow::Ok(())
+    });
+    try_join_all(each).await.map(drop)
 }
