@@ -12,7 +12,7 @@ use super::nodes::{self, Incidents, Nodes};
 use super::plane::{NAMES, PerProcess, Plane, Programs};
 use super::watches::Watches;
 use super::{median, samples, until};
-use crate::api::connection::Connection;
+use crate::api::connection::{Cluster, Connection};
 use crate::api::load::{millis, percentile};
 use crate::api::{fill, objects};
 use crate::processes::cpu_us;
@@ -264,10 +264,23 @@ async fn roll_many(plane: &Plane, nodes: &Nodes, rolled: usize, revision: u32) -
     Ok(())
 }
 
+/// A leader gives up if it cannot write its Lease for 10 s.
+async fn time_first_write(cluster: &Cluster, killed: Instant) -> anyhow::Result<()> {
+    let (path, patch) = nodes::renewal(0);
+    let write = async || cluster.connect().await?.merge(&path, &patch).await;
+    until("a Lease is written", async || Ok(write().await.is_ok())).await?;
+    println!(
+        "first Lease written after {:.1} s",
+        killed.elapsed().as_secs_f64()
+    );
+    Ok(())
+}
+
 /// Returns the seconds from the kill until the API server is ready, and until the next rollout is complete.
 async fn restart(plane: &mut Plane, nodes: &Nodes, revision: u32) -> anyhow::Result<[f64; 2]> {
-    let cost = Cost::start(plane)?;
-    plane.restart_api_server().await?;
+    let (cost, cluster) = (Cost::start(plane)?, plane.connect().await?.cluster);
+    // The restart comes first, so that the old server cannot answer.
+    tokio::try_join!(biased; plane.restart_api_server(), time_first_write(&cluster, cost.began))?;
     let ready_s = cost.began.elapsed().as_secs_f64();
     println!("API server ready again {}", cost.since(plane)?);
     // A restarted controller manager judges no node before its caches are filled, which a rollout proves.
