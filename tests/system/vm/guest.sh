@@ -89,7 +89,7 @@ guest_boot() {
         -device "virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:00:00:$(printf %02x "${guest_address##*.}")" \
         -drive "file=$work/$guest_name.disk,format=raw,if=none,id=disk,cache=unsafe" -device nvme,drive=disk,serial=1 \
         -kernel "$guest_cache"/kernel/boot/vmlinuz-* -append "systemd.ssh_auto=no root=/dev/nvme0n1 rootwait rw console=$console quiet panic=-1 \
-            mitigations=off norandmaps cryptomgr.notests no_timer_check tsc=reliable ${kernel_options:-apparmor=0}"
+            nvme_core.io_timeout=600 mitigations=off norandmaps cryptomgr.notests no_timer_check tsc=reliable ${kernel_options:-apparmor=0}"
     poll=5 until_true 900 "the emulated machine has booted" guest systemctl is-active containerd ||
         { tail -n 30 "$work/$guest_name.console" >&2; return 1; }
 }
