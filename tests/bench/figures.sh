@@ -15,7 +15,7 @@ if [ -n "${PGO:-}" ]; then built=$target/optimized; else built=$target/release; 
 export KEELSON_BIN=${KEELSON_OPTIMIZED_BIN:-$built}
 . deploy/lib/build.sh
 . deploy/lib/pgo.sh
-parts=(requests http1 selectors watchers crds idle store compare capacity overload growth footprint fairness pod-start proxy kubelet ingress envtest kind)
+parts=(requests http1 selectors watchers crds idle store compare capacity failover overload growth footprint small-node fairness pod-start proxy kubelet ingress envtest kind)
 
 bench() { tests/harness/isolated.sh "$KEELSON_BIN/bench" "$@"; }
 requests() { sides requests --route-crd "$(find_route_crd)" "$@"; }
@@ -44,8 +44,9 @@ measure() {
         store) bench store --ours "$KEELSON_BIN/kube-store" --etcd "$etcd/etcd" --dir "$target" --parts puts,txn,range --clients 1,64 --bytes 1024 ;;
         compare) sides compare --distinct --nodes 200 --pods 6000 ;;
         capacity) bench scale capacity ${WORKERS:+--nodes "$WORKERS"} ${OLD_API_SERVER:+--old-api-server "$OLD_API_SERVER"} ;;
-        overload | growth) bench scale "$1" ;;
+        failover | overload | growth) bench scale "$1" ;;
         footprint) tests/system/machines/footprint.sh "$KEELSON_BIN" ;;
+        small-node) tests/system/vm/small-node.sh "$KEELSON_BIN" ;;
         fairness) tests/bench/fairness.sh 10 ;;
         kubelet) tests/bench/kubelet.sh 110 60 ;;
         ingress) RIVALS=nginx ROUNDS=3 DURATION=30s tests/bench/ingress.sh ;;

@@ -82,6 +82,22 @@ prepare() {
     quietly "$repo/deploy/package/build.sh" --bin-dir "$bin" --out "$programs/packages" --no-compress --portable --format "$1"
 }
 
+# repack FILE COMMAND: builds a .deb or .tar whose programs the command has changed.
+repack() (
+    mkdir "$work/tree"
+    cd "$work/tree"
+    if [[ $1 = *.deb ]]; then dpkg-deb -R "$programs"/packages/*.deb .; else tar -xf "$programs"/packages/*.tar --strip-components=1; fi
+    (cd usr/lib/keelson/bin && sh -ec "$2")
+    if [[ $1 = *.deb ]]; then
+        find usr -type f -exec md5sum {} + > DEBIAN/md5sums
+        dpkg-deb -Znone --build . "$programs/$1" > /dev/null
+    else
+        find usr -type f -exec sha256sum {} + > SHA256SUMS
+        tar -C .. -cf "$programs/$1" tree
+    fi
+    rm -r "$work/tree"
+)
+
 # new_machine NAME N
 new_machine() {
     machine_create "$1" "$2"

@@ -47,22 +47,6 @@ one_manual_step_per_node() {
     rm -r "$programs/old"
 }
 
-# repack FILE COMMAND: builds a .deb or .tar whose programs the command has changed.
-repack() (
-    mkdir "$work/tree"
-    cd "$work/tree"
-    if [[ $1 = *.deb ]]; then dpkg-deb -R "$programs"/packages/*.deb .; else tar -xf "$programs"/packages/*.tar --strip-components=1; fi
-    (cd usr/lib/keelson/bin && sh -ec "$2")
-    if [[ $1 = *.deb ]]; then
-        find usr -type f -exec md5sum {} + > DEBIAN/md5sums
-        dpkg-deb -Znone --build . "$programs/$1" > /dev/null
-    else
-        find usr -type f -exec sha256sum {} + > SHA256SUMS
-        tar -C .. -cf "$programs/$1" tree
-    fi
-    rm -r "$work/tree"
-)
-
 damage() { printf damage | dd of="$1" bs=1 seek=20000000 conv=notrunc status=none; }
 served() { find "$work/c1/var/lib/kubelet/keelson-packages" -type f | grep .; }
 

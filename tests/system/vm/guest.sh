@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2154
 # Emulated machines beside those of systemd-nspawn; sourced in place of cluster.sh, not run.
-# Each has Debian's kernel, cgroup v2 and one CPU. Optional: guest_arch, kernel_options, qemu_options.
+# Each has Debian's kernel, cgroup v2 and one CPU. Optional: guest_arch, guest_memory_mib, kernel_options, qemu_options.
 # Needs qemu-system-x86 or qemu-system-arm, openssh-client, e2fsprogs and kmod.
 vm=$(dirname "$(realpath "${BASH_SOURCE[0]}")") on_disk=yes
 . "$vm/../machines/cluster.sh"
@@ -83,7 +83,7 @@ guest_boot() {
         amd64) qemu=(qemu-system-x86_64 -cpu 'Westmere,+rdrand') console=ttyS0 ;;
         arm64) qemu=(qemu-system-aarch64 -cpu cortex-a72 -machine virt) console=ttyAMA0 ;;
     esac
-    outside "${qemu[@]}" "${qemu_options[@]}" -accel tcg -m 2560 -display none -no-reboot -daemonize \
+    outside "${qemu[@]}" "${qemu_options[@]}" -accel tcg -m "${guest_memory_mib:-2560}" -display none -no-reboot -daemonize \
         -pidfile "$work/$guest_name.qemu" -serial "file:$work/$guest_name.console" -device virtio-rng-pci \
         -netdev "tap,id=lan,ifname=tap-$guest_name,script=no,downscript=no" \
         -device "virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:00:00:$(printf %02x "${guest_address##*.}")" \
