@@ -156,7 +156,8 @@ impl Work {
     }
 
     async fn list_pods(&self) -> anyhow::Result<PerProcess> {
-        let list = self.bench.connections[0].get(&self.selection(0)).await?;
+        // The server may have closed the idle connections meanwhile.
+        let list = self.clients().await?[0].get(&self.selection(0)).await?;
         let found = list["items"].as_array().map_or(0, Vec::len);
         ensure!(found == PODS_PER_APP, "the selector finds {found} pods");
         let lists = (0..self.requests).map(|number| (self.selection(number), Value::Null));
