@@ -1,5 +1,6 @@
 #!/bin/sh
 # Runs on a test machine. Prints the proportional set size of each of the cluster's services, with all processes in its cgroup.
+# shellcheck disable=SC2016
 set -eu
 systemctl list-units --plain --no-legend --state running 'kube*.service' 'keelson-*.service' cluster-dns.service \
     cloud-controller-manager.service containerd.service | while read -r unit _; do
