@@ -214,7 +214,7 @@ impl Work {
         self.cost(Method::POST, JSON, requests).await
     }
 
-    /// As `kubectl create token` does. Most of its cost is the signature, which is the same on both sides.
+    /// As `kubectl create token` does.
     async fn request_unbound_tokens(&self) -> anyhow::Result<PerProcess> {
         let requests = std::iter::repeat_n((TOKEN.to_owned(), json!({"spec": {}})), self.requests);
         self.cost(Method::POST, JSON, requests).await
