@@ -8,7 +8,7 @@ use anyhow::Context;
 use super::plane::PerProcess;
 use crate::processes::succeed;
 
-/// The program runs about five times slower, and fifty times during a [`Count`].
+/// Callgrind instruments the program only during a [`Count`], which keeps the preparation short.
 pub fn command(program: &Path) -> Command {
     let mut command = Command::new("valgrind");
     command.args(["-q", "--tool=callgrind", "--instr-atstart=no", "--fair-sched=yes"]);
