@@ -5,9 +5,16 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use keelson_base::spdy::{self, kind};
+use tokio::io::AsyncRead;
+
+use crate::BodyError;
 
 /// Protocol named in `Upgrade`.
 pub const PROTOCOL: &str = "SPDY/3.1";
+
+/// The versions of the exec protocol that end with a status. WebSockets use the same names.
+pub(crate) const CHANNEL_V4: &str = "v4.channel.k8s.io";
+pub(crate) const CHANNEL_V5: &str = "v5.channel.k8s.io";
 
 /// Length of every frame's head.
 pub const HEAD_BYTES: usize = spdy::HEAD_BYTES;
@@ -94,6 +101,13 @@ pub fn frame(head: Head, payload: Vec<u8>) -> Result<Frame, String> {
             _ => Frame::Other,
         },
     )
+}
+
+/// Reads the next frame from a connection.
+pub(crate) async fn receive(from: &mut (impl AsyncRead + Unpin)) -> Result<Frame, BodyError> {
+    let (head, payload) = spdy::receive(from).await?;
+    let length = payload.len();
+    Ok(frame(Head { head, length }, payload)?)
 }
 
 /// Writes frames; keeps what the header compression of a connection must keep.

@@ -8,12 +8,11 @@ use std::sync::OnceLock;
 use http::{HeaderMap, HeaderValue};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use keelson_base::spdy::{Frame, HEAD_BYTES, Head, HeaderReader};
+use keelson_base::spdy::{Frame, HeaderReader, receive};
 use keelson_machinery::Status;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 
-use crate::spdy;
-use crate::websocket::{CHANNEL_V4, CHANNEL_V5};
+use crate::spdy::{self, CHANNEL_V4, CHANNEL_V5};
 
 /// The session has ended without a status, so the command's result is unknown.
 #[derive(Debug)]
@@ -118,12 +117,8 @@ async fn pass_output(
 
 /// Returns a frame's bytes and its meaning.
 async fn read_frame(from: &mut (impl AsyncRead + Unpin)) -> io::Result<(Vec<u8>, Frame)> {
-    let mut start = [0; HEAD_BYTES];
-    from.read_exact(&mut start).await?;
-    let head = Head::read(start).map_err(io::Error::other)?;
-    let mut payload = vec![0; head.payload_bytes()];
-    from.read_exact(&mut payload).await?;
-    let bytes = [&start[..], &payload].concat();
+    let (head, payload) = receive(from).await?;
+    let bytes = [&head.bytes()[..], &payload].concat();
     Ok((bytes, head.with_payload(payload).map_err(io::Error::other)?))
 }
 

@@ -18,6 +18,7 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 use crate::backend::empty;
 use crate::limits::WEBSOCKET_MESSAGE_BYTES_MAX;
+use crate::spdy::{CHANNEL_V4, CHANNEL_V5};
 use crate::{Body, BodyError, Held, Target, pipe, spdy};
 
 pub(crate) use self::exec::exec;
@@ -26,8 +27,6 @@ pub(crate) use self::tunnel::tunnel;
 /// Port-forward's SPDY frames within binary messages.
 pub(crate) const TUNNELED_PORT_FORWARD: &str = "SPDY/3.1+portforward.k8s.io";
 
-pub(crate) const CHANNEL_V5: &str = "v5.channel.k8s.io";
-pub(crate) const CHANNEL_V4: &str = "v4.channel.k8s.io";
 /// What the streaming servers of container runtimes speak.
 const RUNTIME_PROTOCOLS: [&str; 4] = [
     "channel.k8s.io",

@@ -5,6 +5,10 @@
 
 mod headers;
 
+use std::io;
+
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+
 pub use self::headers::{HEADER_BLOCK_BYTES_MAX, HeaderReader};
 
 /// The length of every frame's head.
@@ -65,6 +69,7 @@ pub enum Frame {
 /// The first eight bytes of a frame.
 #[derive(Clone, Copy, Debug)]
 pub struct Head {
+    bytes: [u8; HEAD_BYTES],
     first: u32,
     is_last: bool,
     length: usize,
@@ -73,7 +78,8 @@ pub struct Head {
 impl Head {
     /// # Errors
     /// The frame is too long, or of another version.
-    pub fn read([a, b, c, d, flags, e, f, g]: [u8; HEAD_BYTES]) -> Result<Self, Error> {
+    pub fn read(bytes: [u8; HEAD_BYTES]) -> Result<Self, Error> {
+        let [a, b, c, d, flags, e, f, g] = bytes;
         let (first, length) = (
             u32::from_be_bytes([a, b, c, d]),
             u32::from_be_bytes([0, e, f, g]) as usize,
@@ -86,11 +92,17 @@ impl Head {
         } else {
             let is_last = flags & 1 == 1;
             Ok(Self {
+                bytes,
                 first,
                 is_last,
                 length,
             })
         }
+    }
+
+    /// The head as it was received.
+    pub fn bytes(self) -> [u8; HEAD_BYTES] {
+        self.bytes
     }
 
     /// The number of bytes that follow.
@@ -127,6 +139,19 @@ impl Head {
             other => Frame::Other(other),
         })
     }
+}
+
+/// Reads the head and the payload of the next frame.
+///
+/// # Errors
+/// The connection has ended, or the head is invalid.
+pub async fn receive(from: &mut (impl AsyncRead + Unpin)) -> io::Result<(Head, Vec<u8>)> {
+    let mut head = [0; HEAD_BYTES];
+    from.read_exact(&mut head).await?;
+    let head = Head::read(head).map_err(io::Error::other)?;
+    let mut payload = vec![0; head.length];
+    from.read_exact(&mut payload).await?;
+    Ok((head, payload))
 }
 
 /// Opens a stream. `is_first` says that the session has not sent a header block yet.

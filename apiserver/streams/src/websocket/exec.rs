@@ -9,12 +9,12 @@ use std::io;
 use http::{Request, Response};
 use keelson_base::websocket::{Input, Output};
 use keelson_machinery::Status;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
+use tokio::io::{AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 
-use super::{CHANNEL_V4, Kubelet, open_spdy, spawn, switching};
+use super::{Kubelet, open_spdy, spawn, switching};
 use crate::limits::{CONTROL_FRAMES_QUEUED, ERROR_STREAM_BYTES_MAX, PING_INTERVAL};
-use crate::spdy::{self, Frame};
+use crate::spdy::{self, CHANNEL_V4, Frame};
 use crate::spdy_exec::Interrupted;
 use crate::{Body, BodyError, Streams, Target, pipe};
 
@@ -203,22 +203,13 @@ async fn next_frame(
     reader: &mut ReadHalf<Kubelet>,
     control: &mpsc::Sender<Vec<u8>>,
 ) -> Result<Frame, BodyError> {
-    let mut frame = std::pin::pin!(read_frame(reader));
+    let mut frame = std::pin::pin!(spdy::receive(reader));
     loop {
         match tokio::time::timeout(PING_INTERVAL, &mut frame).await {
             Ok(frame) => return frame,
             Err(_) => _ = control.try_send(spdy::ping()),
         }
     }
-}
-
-async fn read_frame(reader: &mut ReadHalf<Kubelet>) -> Result<Frame, BodyError> {
-    let mut head = [0; spdy::HEAD_BYTES];
-    reader.read_exact(&mut head).await?;
-    let head = spdy::head(head)?;
-    let mut payload = vec![0; head.length];
-    reader.read_exact(&mut payload).await?;
-    Ok(spdy::frame(head, payload)?)
 }
 
 #[cfg(test)]

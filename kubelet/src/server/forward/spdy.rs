@@ -5,11 +5,11 @@
 use super::frames::{Codec, Frame, Opening};
 use super::{CHUNKS_QUEUED, Target, enqueue};
 use crate::settings::limits;
-use keelson_base::spdy::{self, Head};
+use keelson_base::spdy;
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -59,11 +59,8 @@ where
 impl Session {
     async fn receive<R: AsyncRead + Unpin>(&mut self, reader: &mut R) -> io::Result<()> {
         loop {
-            let mut head = [0; spdy::HEAD_BYTES];
-            tokio::time::timeout(limits::FORWARD_IDLE_TIMEOUT, reader.read_exact(&mut head)).await??;
-            let head = Head::read(head).map_err(std::io::Error::other)?;
-            let mut payload = vec![0; head.payload_bytes()];
-            reader.read_exact(&mut payload).await?;
+            let (head, payload) =
+                tokio::time::timeout(limits::FORWARD_IDLE_TIMEOUT, spdy::receive(reader)).await??;
             let frame = self.codec.read(head, payload)?;
             match frame {
                 Frame::Open(opening) => self.open(opening).await,
@@ -150,6 +147,7 @@ impl Session {
 mod tests {
     use super::*;
     use crate::server::forward::frames::tests::openings;
+    use tokio::io::AsyncReadExt;
 
     #[tokio::test]
     async fn forwards_a_connection_and_ends_both_streams() {
