@@ -45,10 +45,15 @@ pub struct Kubeconfig {
 #[serde(rename_all = "kebab-case", default)]
 pub struct Cluster {
     pub server: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate_authority: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate_authority_data: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub insecure_skip_tls_verify: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub tls_server_name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub proxy_url: Option<String>,
     #[serde(flatten)]
     pub other: Map<String, Value>,

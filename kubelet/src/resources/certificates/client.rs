@@ -13,7 +13,6 @@ use keelson_base::error::chain;
 use keelson_base::kubeconfig::Kubeconfig;
 use keelson_base::metrics::Registry;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
-use serde_json::{Map, Value};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -154,8 +153,6 @@ fn write_kubeconfig(bootstrap: &Path, target: &Path, current: &Path) -> anyhow::
     cluster
         .server
         .truncate(cluster.server.trim_end_matches('/').len());
-    let mut cluster: Map<String, Value> = serde_json::from_value(serde_json::to_value(cluster)?)?;
-    cluster.retain(|_, value| !matches!(value, Value::Null | Value::Bool(false)));
     let context =
         serde_json::json!({"cluster": "default-cluster", "namespace": "default", "user": "default-auth"});
     let config = serde_json::json!({
