@@ -34,8 +34,8 @@ pub struct Declaration {
     /// The longest key of a device's map, whose entries can also be selected as fields. A CRD's maps have none.
     pub(crate) max_key_size: Option<u64>,
     min_json_bytes: u64,
-    /// By escaped name.
-    pub(crate) fields: BTreeMap<String, Arc<Self>>,
+    /// By escaped name. Converted values share these names.
+    pub(crate) fields: BTreeMap<Arc<str>, Arc<Self>>,
     element: Option<Arc<Self>>,
     /// The keys of a list of type `map`; empty for a `set`.
     list_keys: Option<Arc<[String]>>,
@@ -118,9 +118,7 @@ impl Declaration {
         let types = fields.iter().map(|(name, field)| (*name, field.of.clone()));
         let of = Type::object("kubernetes.DRADevice", types);
         Self {
-            fields: fields
-                .map(|(name, field)| (name.to_owned(), Arc::new(field)))
-                .into(),
+            fields: fields.map(|(name, field)| (name.into(), Arc::new(field))).into(),
             ..Self::leaf(of, 2, 0)
         }
     }
@@ -157,11 +155,11 @@ impl Declaration {
             {
                 min_json_bytes += field.len() as u64 + declared.min_json_bytes + 4;
             }
-            fields.insert(escaped.into_owned(), declared);
+            fields.insert(Arc::<str>::from(escaped), declared);
         }
         let types = fields
             .iter()
-            .map(|(name, field)| (name.clone(), field.of.clone()));
+            .map(|(name, field)| (name.to_string(), field.of.clone()));
         let of = Type::Object(Arc::new(ObjectType {
             name: name.to_owned(),
             fields: types.collect(),
@@ -219,13 +217,13 @@ impl Declaration {
     }
 
     fn read_entry(&self, name: &str, json: &Json) -> Option<(Key, Value)> {
-        let (name, value) = match (self.property(name), &self.element) {
+        let (name, value) = match (self.fields.get_key_value(&*escape(name)), &self.element) {
             (Some(_), _) if json.is_null() => return None,
-            (Some(field), _) => (escape(name), field.read(json)),
+            (Some((escaped, field)), _) => (escaped.clone(), field.read(json)),
             (None, Some(value)) => (name.into(), value.read(json)),
             (None, None) => (name.into(), json.into()),
         };
-        Some((Key::String(name.into()), value))
+        Some((Key::String(name), value))
     }
 }
 
