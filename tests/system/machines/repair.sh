@@ -99,10 +99,21 @@ overwritten_log() {
     healthy c1
 }
 
+# Adds less than 3% of the quota.
+write_filler() { jq -n --rawfile data "$work/filler" '{apiVersion: "v1", kind: "ConfigMap", data: {data: $data},
+    metadata: {generateName: "filler-", labels: {filler: "true"}}}' | k create -f - > /dev/null; }
+
+# The API server compacts a full store every second, which ends the alarm unless live data keeps it above 95%.
+stays_full() {
+    while write_filler; do :; done
+    sleep 5
+    fails_with 'database space exceeded' write_filler
+}
+
 quota_of_three_members() {
-    local number name
-    head -c 675000 /dev/urandom | base64 > "$work/large"
-    for number in $(seq 40); do k create configmap "large-$number" --from-file "$work/large" > /dev/null || break; done
+    local name
+    head -c 150000 /dev/urandom | base64 > "$work/filler"
+    until_true 120 "live data fills the quota" stays_full
     status_shows c1 '^c1 +kube-store +Unhealthy .*NOSPACE.*kubeadm upgrade apply'
     timed "repair of a member under the alarm" machine c3 kubeadm repair member --force
     for name in c1 c2 c3; do write_config $name 256; done
@@ -111,7 +122,7 @@ quota_of_three_members() {
     done
     quietly machine c3 kubeadm upgrade apply --config /root/cluster.yaml --force
     write c1 raised
-    quietly k delete configmap --ignore-not-found --wait=false large-{1..40}
+    quietly k delete configmap --wait=false --selector filler
     quietly machine c1 kube-store compact
 }
 
