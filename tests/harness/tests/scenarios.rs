@@ -94,9 +94,12 @@ fn scenario(name: &str, text: &str) -> anyhow::Result<()> {
         &["wait", "--for=create", "serviceaccount/default", "--timeout=90s"],
     )?;
     let outcome = transcript::run(&steps, work, &env);
-    kubectl(&env, &["delete", "namespace", &namespace, "--wait=false"])?;
-    scratch.close().context("remove the scenario's directory")?;
-    outcome
+    // A failed scenario may leave the API server down. Its own error says more than that of the cleanup.
+    outcome.and(kubectl(
+        &env,
+        &["delete", "namespace", &namespace, "--wait=false"],
+    ))?;
+    scratch.close().context("remove the scenario's directory")
 }
 
 /// A directory among what is built or fetched for the tests.
