@@ -133,7 +133,7 @@ gates_stop_a_change_that_breaks_dns() {
     all_pass
     quietly k delete pod on-two --grace-period=1
     printf '#!/bin/sh\nnft "table inet fault { chain in { type filter hook input priority 0; udp dport 53 drop; }; }"\n' > "$work/one/root/hook"
-    fails_with 'does not resolve kubernetes.default' machine one kubeadm maintain --yes --node two --hook /root/hook --node-timeout 30s
+    fails_with 'the dns check passed before' machine one kubeadm maintain --yes --node two --hook /root/hook --node-timeout 30s
     no_firewall
     all_pass
 }
