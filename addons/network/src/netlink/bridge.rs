@@ -54,7 +54,8 @@ impl Netlink {
             let mac = mac
                 .filter(|mac| mac.len() == 6)
                 .unwrap_or_else(|| plan::mac(range.addr()).into());
-            let bridge = LinkBridge::new(BRIDGE).mtu(desired.mtu).address(mac);
+            // This builder's default is up, but the bridge must refuse router advertisements first.
+            let bridge = LinkBridge::new(BRIDGE).down().mtu(desired.mtu).address(mac);
             self.0.link().add(bridge.build()).execute().await?;
         }
         let bridge = self.link(BRIDGE).await?.context("the device was deleted")?;

@@ -1,7 +1,7 @@
 //! Two dual-stack nodes and an external host on one switch. Pods are attached by the real CNI plugins.
 
 use std::net::{IpAddr, TcpListener};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::Arc;
 
@@ -201,6 +201,20 @@ impl Node {
 
     pub fn conf(&self) -> PathBuf {
         self.dir.path().join("net.d/10-keelson.conflist")
+    }
+
+    /// Writes a line for each later change of a device to `log`.
+    pub fn monitor_links(&self, log: &Path) -> Process {
+        let mut command = Command::new("ip");
+        command
+            .args(["-oneline", "monitor", "link"])
+            .stdout(std::fs::File::create(log).unwrap());
+        let monitor = Process(self.netns.enter(|| command.spawn().unwrap()));
+        eventually(true, || {
+            self.netns.sh("ip link set lo alias monitored");
+            log.metadata().unwrap().len() > 0
+        });
+        monitor
     }
 
     pub fn spawn(&self, program: &str, own: &[&str], flags: &[&str]) -> Process {

@@ -47,6 +47,18 @@ fn restores_sysctls() {
     });
 }
 
+/// Whether a device is up in its first event after its deletion.
+fn is_recreated_up(events: &str, device: &str) -> Option<bool> {
+    let is_deletion = |event: &&str| event.starts_with("Deleted");
+    let own = events
+        .lines()
+        .filter(|event| event.contains(&format!(" {device}: <")));
+    let first = own
+        .skip_while(|event| !is_deletion(event))
+        .find(|event| !is_deletion(event))?;
+    Some(first.contains(",UP"))
+}
+
 /// CVE-2020-10749: a pod must not become its node's IPv6 router.
 #[test]
 fn devices_refuse_router_advertisements() {
@@ -58,8 +70,14 @@ fn devices_refuse_router_advertisements() {
         let setting = format!("/proc/sys/net/ipv6/conf/{device}/accept_ra");
         let is_up = || node.netns.sh("ip link show up").contains(&format!(" {device}:"));
         eventually(true, is_up);
+        let log = node.dir.path().join("links.log");
+        let _monitor = node.monitor_links(&log);
         node.netns.sh(&format!("ip link del {device}"));
         eventually(true, is_up);
+        // A device that is created up has the kernel's default for a moment.
+        eventually(Some(false), || {
+            is_recreated_up(&std::fs::read_to_string(&log).unwrap(), device)
+        });
         assert_eq!(node.netns.sh(&format!("cat {setting}")), "0\n", "{device}");
         node.netns.sh(&format!("echo 1 > {setting}"));
         eventually("0\n", || node.netns.sh(&format!("cat {setting}")));
