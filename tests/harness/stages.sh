@@ -3,6 +3,12 @@
 
 say() { printf '\n=== [%4ds] %s\n' "$SECONDS" "$*"; }
 
+# excerpt LOG: the first reports of failed tests, and the last lines. A cluster's logs follow its tests, and would hide them.
+excerpt() {
+    awk '/^ +Summary \[/ { exit } /^ +[A-Z0-9-]+ \[/ { left = $1 ~ /^(PASS|SLOW|LEAK)$/ ? 0 : 40 } left-- > 0 && NF && ++printed <= 80' "$1"
+    tail -n 12 "$1"
+}
+
 # stage NAME COMMAND...: runs a command and then prints its output in one piece. A failure is kept for the summary.
 # Sets stage_seconds, and stage_result to passed, FAILED or interrupted.
 stage() {
@@ -17,7 +23,7 @@ stage() {
         *) stage_result=FAILED ;;
     esac
     printf '%s %6s %6s %6s  %s\n' $stage_result "$stage_seconds" "$user" "$system" "$1" >> "$logs/summary"
-    [ $status = 0 ] || { printf '\n--- %s\n' "$1" && tail -n 12 "$log" | cut -c 1-300; } >> "$logs/failures"
+    [ $status = 0 ] || { printf '\n--- %s\n' "$1" && excerpt "$log" | cut -c 1-300; } >> "$logs/failures"
     { flock 9 && say "$1: $stage_result" && cat "$log"; } 9> "$logs/lock"
 }
 
@@ -44,6 +50,6 @@ summary() {
         cat "$logs/summary"
     fi
     [ ! -e "$logs/notes" ] || cat "$logs/notes"
-    [ ! -e "$logs/failures" ] || { say "last lines of the failed stages" && cat "$logs/failures"; }
+    [ ! -e "$logs/failures" ] || { say "excerpts of the failed stages" && cat "$logs/failures"; }
     [ "$1" != 0 ] || say "all tests passed"
 }

@@ -179,11 +179,18 @@ lists_the_time_of_each_test() {
     equals '29.402 timed crate::program module::slow 0.012 timed crate::program module::quick' xargs < "$CARGO_TARGET_DIR/stages/times.tsv"
 }
 
+ends_with_the_report_of_a_failed_test() {
+    add hidden "printf '        FAIL [   0.777s] (1/1) crate::program module::broken\\n    its cause\\n     Summary [   1s]\\n' && seq 100 && false"
+    run hidden > "$work/output" 2>&1 && return 1
+    shows module::broken tail -n 16 "$work/output"
+    shows 'its cause' tail -n 16 "$work/output"
+}
+
 for test in assertions_refuse_a_failed_command records_one_row_for_each_suite keeps_a_failure_until_the_code_changes \
     passes_go_stale_with_their_sources records_no_partial_or_interrupted_run runs_the_most_needed_suites_that_fit \
     runs_machine_suites_side_by_side accepts_the_earlier_names_of_suites keeps_logs_in_the_run_directory \
     lists_the_time_of_each_test records_no_pass_of_a_long_suite_with_a_used_seed \
-    a_long_pass_depends_only_on_how_its_own_row_runs refuses_a_damaged_row; do
+    a_long_pass_depends_only_on_how_its_own_row_runs refuses_a_damaged_row ends_with_the_report_of_a_failed_test; do
     create_repository
     $test
     say "$test"
