@@ -18,8 +18,8 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 use crate::backend::empty;
 use crate::limits::WEBSOCKET_MESSAGE_BYTES_MAX;
-use crate::spdy::{CHANNEL_V4, CHANNEL_V5};
-use crate::{Body, BodyError, Held, Target, pipe, spdy};
+use crate::spdy::{self, CHANNEL_V4, CHANNEL_V5};
+use crate::{Body, BodyError, Held, Target, pipe};
 
 pub(crate) use self::exec::exec;
 pub(crate) use self::tunnel::tunnel;

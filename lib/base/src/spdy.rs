@@ -68,52 +68,46 @@ pub enum Frame {
 
 /// The first eight bytes of a frame.
 #[derive(Clone, Copy, Debug)]
-pub struct Head {
-    bytes: [u8; HEAD_BYTES],
-    first: u32,
-    is_last: bool,
-    length: usize,
-}
+pub struct Head([u8; HEAD_BYTES]);
 
 impl Head {
     /// # Errors
     /// The frame is too long, or of another version.
     pub fn read(bytes: [u8; HEAD_BYTES]) -> Result<Self, Error> {
-        let [a, b, c, d, flags, e, f, g] = bytes;
-        let (first, length) = (
-            u32::from_be_bytes([a, b, c, d]),
-            u32::from_be_bytes([0, e, f, g]) as usize,
-        );
+        let head = Self(bytes);
+        let (first, length) = (head.first_word(), head.payload_bytes());
         let version = (first & !CONTROL_BIT) >> 16;
         if length > PAYLOAD_BYTES_MAX {
             Err(Error::TooLong(length))
         } else if first & CONTROL_BIT != 0 && version != VERSION {
             Err(Error::Version(version))
         } else {
-            let is_last = flags & 1 == 1;
-            Ok(Self {
-                bytes,
-                first,
-                is_last,
-                length,
-            })
+            Ok(head)
         }
     }
 
     /// The head as it was received.
     pub fn bytes(self) -> [u8; HEAD_BYTES] {
-        self.bytes
+        self.0
+    }
+
+    /// A data frame's stream, or a control frame's bit, version and type.
+    fn first_word(self) -> u32 {
+        let [a, b, c, d, ..] = self.0;
+        u32::from_be_bytes([a, b, c, d])
     }
 
     /// The number of bytes that follow.
     pub fn payload_bytes(self) -> usize {
-        self.length
+        let [.., a, b, c] = self.0;
+        u32::from_be_bytes([0, a, b, c]) as usize
     }
 
     /// # Errors
     /// The payload is too short for the frame's type.
     pub fn with_payload(self, bytes: Vec<u8>) -> Result<Frame, Error> {
-        let Self { first, is_last, .. } = self;
+        let [_, _, _, _, flags, ..] = self.0;
+        let (first, is_last) = (self.first_word(), flags & 1 == 1);
         if first & CONTROL_BIT == 0 {
             return Ok(Frame::Data {
                 stream: first,
@@ -149,7 +143,7 @@ pub async fn receive(from: &mut (impl AsyncRead + Unpin)) -> io::Result<(Head, V
     let mut head = [0; HEAD_BYTES];
     from.read_exact(&mut head).await?;
     let head = Head::read(head).map_err(io::Error::other)?;
-    let mut payload = vec![0; head.length];
+    let mut payload = vec![0; head.payload_bytes()];
     from.read_exact(&mut payload).await?;
     Ok((head, payload))
 }
