@@ -15,8 +15,9 @@ start_api_server
 route_to_backend
 start_keelson env
 # Like keelson-ingress, this nginx streams bodies of any size, takes heads of 64 KiB and reports the port in Host.
+# It also reads on after every refusal. By default, that depends on how much of the request has arrived.
 start_nginx nginx << CONF
-proxy_buffering off; proxy_request_buffering off; client_max_body_size 0;
+proxy_buffering off; proxy_request_buffering off; client_max_body_size 0; lingering_close always;
 large_client_header_buffers 1 64k; proxy_buffer_size 64k; proxy_buffers 4 64k;
 proxy_pass_header Server; proxy_pass_header Date;
 map \$scheme/\$http_host \$requested_port { ~:([0-9]+)\$ \$1; ~^https 443; default 80; }
