@@ -79,8 +79,9 @@ fn texts(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// Tokens expire early only in the transcript that waits for it. Elsewhere a slow step would outlast them.
+/// Password hashes are cheap, because a login must fit into etcdctl's timeout on a busy machine too.
 fn flags(transcript: &Path) -> Vec<String> {
-    let mut flags = vec!["--metrics=extensive".to_owned()];
+    let mut flags = vec!["--metrics=extensive".to_owned(), "--bcrypt-cost=4".to_owned()];
     if transcript.ends_with("token.txt") {
         flags.push("--auth-token-ttl=3".to_owned());
     }
