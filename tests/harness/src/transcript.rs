@@ -106,6 +106,7 @@ pub fn parse(text: &str) -> anyhow::Result<Vec<Step>> {
 
 /// Resolves lines that start with `@ours:COMPONENT ` or `@upstream:COMPONENT `, for differences between Kubernetes versions.
 /// `upstream` lists the components that are upstream's. Lines that do not apply become comments.
+/// A line with several conditions needs all of them.
 pub fn for_cluster(text: &str, upstream: &str) -> String {
     fn resolve<'a>(line: &'a str, upstream: &str) -> Option<&'a str> {
         let (condition, rest) = line.split_once(' ')?;
@@ -114,7 +115,11 @@ pub fn for_cluster(text: &str, upstream: &str) -> String {
             ("@upstream", component) => upstream.contains(component),
             _ => return None,
         };
-        Some(if applies { rest } else { "#" })
+        Some(if applies {
+            resolve(rest, upstream).unwrap_or(rest)
+        } else {
+            "#"
+        })
     }
     text.lines()
         .flat_map(|line| [resolve(line, upstream).unwrap_or(line), "\n"])
@@ -240,6 +245,15 @@ mod tests {
         assert_eq!(steps[0].expected, ["x"]);
         assert_eq!((steps[1].mode, steps[2].mode), (Mode::Fails, Mode::Eventually));
         assert_eq!(steps[2].command, "a \\\n  b");
+    }
+
+    #[test]
+    fn selects_a_line_only_if_all_its_conditions_hold() {
+        let resolve = |upstream| for_cluster("@ours:kubelet @upstream:etcd a", upstream);
+        assert_eq!(resolve("etcd"), "a\n");
+        for upstream in ["", "kubelet", "etcd kubelet"] {
+            assert_eq!(resolve(upstream), "#\n", "{upstream}");
+        }
     }
 
     #[test]
