@@ -1,7 +1,7 @@
 //! The kubelet's server: HTTPS on 10250 for the API server and monitoring, health on the loopback interface.
 //!
 //! Every request is authenticated (client certificate, bearer token by TokenReview, or anonymous where allowed) and
-//! authorized (SubjectAccessReview) before its route runs. Only HTTP/1.1 is offered, because streams are upgrades.
+//! authorized (SubjectAccessReview) before its route runs. Clients choose HTTP/1.1 for streams, which are upgrades.
 
 mod access;
 mod forward;
@@ -42,10 +42,11 @@ use http::{Request, Response, StatusCode};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
+use hyper_util::rt::TokioExecutor;
 use k8s_openapi::api::core::v1::Node;
 use keelson_base::Shutdown;
 use keelson_base::health::Checks;
-use keelson_base::listener::{Connection, Policy, accept};
+use keelson_base::listener::{Connection, Policy, accept, http_builder};
 use keelson_base::tls;
 use keelson_base::zpages::{self, Pages};
 use keelson_client::Informer;
@@ -136,7 +137,7 @@ fn handshake(inputs: &Inputs) -> anyhow::Result<Handshake> {
         min_version: &settings.min_version,
         curves: &settings.curves,
         sni: &[],
-        disable_http2: true,
+        disable_http2: false,
     };
     let offered = |certificate| port.config_verifying(certificate, verifier);
     if settings.tls_bootstrap {
@@ -194,7 +195,12 @@ async fn serve(listener: TcpListener, handshake: Handshake, server: Arc<Server>,
             };
             let certs: Arc<[_]> = stream.get_ref().1.peer_certificates().unwrap_or_default().into();
             let handler = |request| answer(server.clone(), connection.clone(), certs.clone(), request);
-            connection.serve_http(stream, handler).await;
+            let mut builder = http_builder(TokioExecutor::new());
+            builder
+                .http2()
+                .max_concurrent_streams(limits::SERVER_REQUESTS_PER_CONNECTION_MAX)
+                .initial_connection_window_size(limits::SERVER_UNREAD_BYTES_MAX);
+            connection.serve_http_with(stream, &builder, handler).await;
         }
     })
     .await;

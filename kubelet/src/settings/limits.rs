@@ -33,8 +33,12 @@ pub const TERMINATION_LOG_BYTES_MAX: usize = 2048;
 pub const TERMINATION_LOG_LINES_MAX: usize = 80;
 /// Bytes of a probe's answer that are read, and that are put into an event.
 pub const PROBE_BODY_BYTES_MAX: usize = 10 * 1024;
-/// Requests to the kubelet's server served at once.
+/// Open connections of the kubelet's server.
 pub const SERVER_CONNECTIONS_MAX: usize = 512;
+/// Open requests on one HTTP/2 connection. Go's client sends this many before it has learned the limit.
+pub(crate) const SERVER_REQUESTS_PER_CONNECTION_MAX: u32 = 100;
+/// Request bodies buffered for one HTTP/2 connection. No route reads a body, so this is the protocol's default.
+pub(crate) const SERVER_UNREAD_BYTES_MAX: u32 = 65_535;
 /// Config maps and secrets watched at once.
 pub const WATCHED_OBJECTS_MAX: usize = 8192;
 /// Sizes of emptyDirs and static manifests.
