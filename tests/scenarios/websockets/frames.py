@@ -10,6 +10,7 @@ import base64
 import codecs
 import hashlib
 import json
+import select
 import socket
 import ssl
 import subprocess
@@ -20,6 +21,8 @@ from urllib.parse import urlsplit
 BINARY, CLOSE, PING = 2, 8, 9
 NAMES = {0: "continuation", 1: "text", BINARY: "binary", CLOSE: "close", PING: "ping", 10: "pong"}
 TIMEOUT_S = 60
+# Upstream and the runtime end the connection after their Close. An answer that arrives first can make them send another.
+ANSWER_DELAY_S = 1
 KEY = base64.b64encode(bytes(16))
 ACCEPT = base64.b64encode(hashlib.sha1(KEY + b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11").digest()).decode()
 NORMAL = (1000).to_bytes(2)
@@ -86,12 +89,15 @@ class Session:
             print("quiet")
         self.socket.settimeout(TIMEOUT_S)
 
+    def is_silent(self, seconds: float) -> bool:
+        return not self.socket.pending() and not select.select([self.socket], [], [], seconds)[0]
+
     def end(self) -> None:
         try:
             while True:
-                if self.read() == CLOSE and not self.has_closed:
+                if self.read() == CLOSE and not self.has_closed and self.is_silent(ANSWER_DELAY_S):
                     self.send(CLOSE, NORMAL)
-        # Upstream does not wait for the answer to its Close, which may then reset the connection.
+        # A late answer may reset the connection.
         except (EOFError, ConnectionError, ssl.SSLEOFError):
             print("end")
 
