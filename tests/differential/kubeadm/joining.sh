@@ -31,13 +31,14 @@ describe_token() {
 }
 
 describe_tokens() {
-    describe_token plain0
+    # Upstream aligns the heading with the first row, and this ID sorts before the random ones.
+    describe_token 000000
     describe_token empty0 --groups '' --usages=
     describe_token custom --ttl 0 --usages authentication --description 'for a test'
     describe_token groups --ttl 2h --groups system:bootstrappers:a,system:bootstrappers:b --print-join-command
     "${directories[$side]}/kubeadm" token generate | sed 's/[a-z0-9]/x/g' | label generated
     kubeadm token list | grep -E "^TOKEN|$secret" | sed -E 's/[0-9]{4}-[0-9:T-]*Z/TIME/; s/ +$//' | label list
-    kubeadm token delete plain0 empty0 custom "groups.$secret" | label deletion
+    kubeadm token delete 000000 empty0 custom "groups.$secret" | label deletion
 }
 
 describe_discovery() {
