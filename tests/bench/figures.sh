@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Regenerates the figures of docs/reference/performance.md and sizing.md from one release build, and the README's chart.
+# Regenerates the figures of performance.md, sizing.md and limits.md in docs/reference from one release build, and the README's chart.
 #   tests/bench/figures.sh [PART...]      needs root and an idle machine; default: all parts
 # Each part's output goes to target/figures/PART.txt. The environment chooses the programs:
 #   KEELSON_OPTIMIZED_BIN   Keelson's, already built, with bench. By default they are built as the packages' are.
@@ -15,7 +15,7 @@ if [ -n "${PGO:-}" ]; then built=$target/optimized; else built=$target/release; 
 export KEELSON_BIN=${KEELSON_OPTIMIZED_BIN:-$built}
 . deploy/lib/build.sh
 . deploy/lib/pgo.sh
-parts=(requests http1 selectors watchers crds idle store compare capacity failover overload growth footprint small-node fairness pod-start proxy kubelet ingress envtest kind)
+parts=(requests http1 selectors watchers crds idle store compare capacity failover overload growth footprint small-node fairness pod-start proxy kubelet ingress envtest kind large-objects)
 
 bench() { tests/harness/isolated.sh "$KEELSON_BIN/bench" "$@"; }
 requests() { sides requests --route-crd "$(find_route_crd)" "$@"; }
@@ -52,6 +52,7 @@ measure() {
         ingress) RIVALS=nginx ROUNDS=3 DURATION=30s tests/bench/ingress.sh ;;
         envtest) envtest ;;
         kind) tests/bench/kind.sh "$KEELSON_BIN" ;;
+        large-objects) tests/system/extremes/run.sh cost ;;
         *) "tests/bench/$1.sh" ;;
     esac
 }
