@@ -65,20 +65,24 @@ build_tests() {
     sync
 }
 
-# Programs in KEELSON_OPTIMIZED_BIN are used as they are.
+# Programs in KEELSON_OPTIMIZED_BIN are used as they are. KEELSON_RELEASE_BUILD selects the build of the benchmarks instead.
 build_long() {
-    local name programs=()
+    local name programs=() built=${KEELSON_OPTIMIZED_BIN:-}
+    if [[ -z $built && -n ${KEELSON_RELEASE_BUILD:-} ]]; then
+        built=$target/release
+        build_release "$built" --package keelson-bench || return
+    fi
     for name in $(options bin "${long[@]}"); do
-        [[ -n ${KEELSON_OPTIMIZED_BIN:-} && -e $KEELSON_OPTIMIZED_BIN/$name ]] || programs+=("$name")
+        [[ -n $built && -e $built/$name ]] || programs+=("$name")
     done
-    [ -n "${KEELSON_OPTIMIZED_BIN:-}" ] || programs+=("${shipped_packages[@]}")
+    [ -n "$built" ] || programs+=("${shipped_packages[@]}")
     rm -rf "$optimized" && mkdir "$optimized" || return
     if [ ${#programs[@]} != 0 ]; then
         cargo build --workspace "${shipped_features[@]}" --locked --profile long "${programs[@]/#/--bin=}" &&
             collect "$target/long" "$optimized" "${programs[@]}" || return
     fi
-    if [ -n "${KEELSON_OPTIMIZED_BIN:-}" ]; then
-        find "$KEELSON_OPTIMIZED_BIN/" -maxdepth 1 ! -type d -executable -exec cp -a -t "$optimized" {} +
+    if [ -n "$built" ]; then
+        find "$built/" -maxdepth 1 ! -type d -executable -exec cp -a -t "$optimized" {} +
     else
         link_shared_programs "$optimized"
     fi
