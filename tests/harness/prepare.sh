@@ -65,7 +65,7 @@ build_tests() {
     sync
 }
 
-# Programs in KEELSON_OPTIMIZED_BIN are used as they are. KEELSON_RELEASE_BUILD selects the build of the benchmarks instead.
+# Programs in KEELSON_OPTIMIZED_BIN are used as they are. Without it, KEELSON_RELEASE_BUILD selects a release build of this tree.
 build_long() {
     local name programs=() built=${KEELSON_OPTIMIZED_BIN:-}
     if [[ -z $built && -n ${KEELSON_RELEASE_BUILD:-} ]]; then
