@@ -36,20 +36,20 @@ pub(super) struct Scalar {
 
 pub(super) struct Parser<'input> {
     /// An owned allocation. The parser points to itself, so it must not move.
-    raw: *mut unsafe_libyaml::yaml_parser_t,
+    raw: *mut libyaml_rs::yaml_parser_t,
     input: PhantomData<&'input [u8]>,
 }
 
 impl<'input> Parser<'input> {
     pub fn new(input: &'input [u8]) -> Self {
-        let raw = Box::into_raw(Box::<unsafe_libyaml::yaml_parser_t>::new_uninit()).cast();
+        let raw = Box::into_raw(Box::<libyaml_rs::yaml_parser_t>::new_uninit()).cast();
         // SAFETY: `raw` is valid for writes until `drop`, and `input` outlives the parser.
         unsafe {
             assert!(
-                unsafe_libyaml::yaml_parser_initialize(raw).ok,
+                libyaml_rs::yaml_parser_initialize(raw).ok,
                 "allocate the YAML parser"
             );
-            unsafe_libyaml::yaml_parser_set_input_string(raw, input.as_ptr(), input.len() as u64);
+            libyaml_rs::yaml_parser_set_input_string(raw, input.as_ptr(), input.len() as u64);
         }
         Self {
             raw,
@@ -60,14 +60,14 @@ impl<'input> Parser<'input> {
     /// The next event, skipping document boundaries.
     pub fn next(&mut self) -> Result<Event, Error> {
         loop {
-            let mut raw = MaybeUninit::<unsafe_libyaml::yaml_event_t>::uninit();
+            let mut raw = MaybeUninit::<libyaml_rs::yaml_event_t>::uninit();
             // SAFETY: the parser is initialized. A successful call initializes the event, which is copied before it is freed.
             let event = unsafe {
-                if !unsafe_libyaml::yaml_parser_parse(self.raw, raw.as_mut_ptr()).ok {
+                if !libyaml_rs::yaml_parser_parse(self.raw, raw.as_mut_ptr()).ok {
                     return Err(self.error());
                 }
                 let event = copy_event(raw.assume_init_ref());
-                unsafe_libyaml::yaml_event_delete(raw.as_mut_ptr());
+                libyaml_rs::yaml_event_delete(raw.as_mut_ptr());
                 event
             };
             if let Some(event) = event {
@@ -83,7 +83,7 @@ impl<'input> Parser<'input> {
         let problem = unsafe { copy_text(parser.problem.cast()) }.unwrap_or_default();
         // Upstream omits the first line, and counts from 1 only in scanner errors.
         let line = parser.problem_mark.line;
-        let line = (line > 0).then(|| line + u64::from(parser.error == unsafe_libyaml::YAML_SCANNER_ERROR));
+        let line = (line > 0).then(|| line + u64::from(parser.error == libyaml_rs::YAML_SCANNER_ERROR));
         Error::Syntax { line, problem }
     }
 }
@@ -92,7 +92,7 @@ impl Drop for Parser<'_> {
     fn drop(&mut self) {
         // SAFETY: `new` allocated and initialized the parser, and nothing else frees it.
         unsafe {
-            unsafe_libyaml::yaml_parser_delete(self.raw);
+            libyaml_rs::yaml_parser_delete(self.raw);
             drop(Box::from_raw(self.raw));
         }
     }
@@ -100,34 +100,34 @@ impl Drop for Parser<'_> {
 
 /// # Safety
 /// The event comes from a successful `yaml_parser_parse` and has not been deleted.
-unsafe fn copy_event(event: &unsafe_libyaml::yaml_event_t) -> Option<Event> {
+unsafe fn copy_event(event: &libyaml_rs::yaml_event_t) -> Option<Event> {
     // SAFETY: each arm reads the union member that the event's type selects; its pointers live as long as the event.
     let (kind, anchor) = unsafe {
         match event.type_ {
-            unsafe_libyaml::YAML_STREAM_START_EVENT
-            | unsafe_libyaml::YAML_DOCUMENT_START_EVENT
-            | unsafe_libyaml::YAML_DOCUMENT_END_EVENT => {
+            libyaml_rs::YAML_STREAM_START_EVENT
+            | libyaml_rs::YAML_DOCUMENT_START_EVENT
+            | libyaml_rs::YAML_DOCUMENT_END_EVENT => {
                 return None;
             }
-            unsafe_libyaml::YAML_ALIAS_EVENT => (
+            libyaml_rs::YAML_ALIAS_EVENT => (
                 EventKind::Alias(copy_text(event.data.alias.anchor).unwrap_or_default()),
                 None,
             ),
-            unsafe_libyaml::YAML_SCALAR_EVENT => {
+            libyaml_rs::YAML_SCALAR_EVENT => {
                 let data = &event.data.scalar;
                 let bytes = std::slice::from_raw_parts(data.value, data.length as usize);
                 let scalar = Scalar {
                     text: String::from_utf8_lossy(bytes).into_owned(),
                     tag: copy_text(data.tag),
-                    plain: data.style == unsafe_libyaml::YAML_PLAIN_SCALAR_STYLE,
+                    plain: data.style == libyaml_rs::YAML_PLAIN_SCALAR_STYLE,
                 };
                 (EventKind::Scalar(scalar), copy_text(data.anchor))
             }
-            unsafe_libyaml::YAML_SEQUENCE_START_EVENT => (
+            libyaml_rs::YAML_SEQUENCE_START_EVENT => (
                 EventKind::SequenceStart,
                 copy_text(event.data.sequence_start.anchor),
             ),
-            unsafe_libyaml::YAML_MAPPING_START_EVENT => (
+            libyaml_rs::YAML_MAPPING_START_EVENT => (
                 EventKind::MappingStart,
                 copy_text(event.data.mapping_start.anchor),
             ),
