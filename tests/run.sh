@@ -18,6 +18,7 @@ repo=$PWD target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 run_directory=$(realpath -m "${KEELSON_RUN_DIR:-$target}")
 logs=$run_directory/stages optimized=$run_directory/optimized-programs
 export CARGO_TERM_COLOR=never KEELSON_BIN=$run_directory/programs
+[ -n "${KEELSON_SEED:-}" ] || unset KEELSON_SEED
 # git refuses another user's clone, although this script from it runs already.
 export "GIT_CONFIG_KEY_${GIT_CONFIG_COUNT:=0}=safe.directory" "GIT_CONFIG_VALUE_$GIT_CONFIG_COUNT=$(pwd -P)"
 export GIT_CONFIG_COUNT=$((GIT_CONFIG_COUNT + 1))

@@ -85,6 +85,11 @@ records_no_pass_of_a_long_suite_with_a_used_seed() {
     equals 'passed failed passed never' states
 }
 
+passes_no_empty_seed_to_a_suite() {
+    tier=ci add seeded '! printenv KEELSON_SEED'
+    KEELSON_SEED='' shows 'all tests passed' run seeded
+}
+
 keeps_a_failure_until_the_code_changes() {
     FAIL=churn fails_with FAILED run churn
     change docs/page.md
@@ -189,7 +194,7 @@ ends_with_the_report_of_a_failed_test() {
 for test in assertions_refuse_a_failed_command records_one_row_for_each_suite keeps_a_failure_until_the_code_changes \
     passes_go_stale_with_their_sources records_no_partial_or_interrupted_run runs_the_most_needed_suites_that_fit \
     runs_machine_suites_side_by_side accepts_the_earlier_names_of_suites keeps_logs_in_the_run_directory \
-    lists_the_time_of_each_test records_no_pass_of_a_long_suite_with_a_used_seed \
+    lists_the_time_of_each_test records_no_pass_of_a_long_suite_with_a_used_seed passes_no_empty_seed_to_a_suite \
     a_long_pass_depends_only_on_how_its_own_row_runs refuses_a_damaged_row ends_with_the_report_of_a_failed_test; do
     create_repository
     $test
