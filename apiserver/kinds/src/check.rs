@@ -177,9 +177,11 @@ pub fn cidr(e: &mut FieldErrors, c: &Cursor) -> bool {
     fault.is_none()
 }
 
-/// Whether Go's lenient parser accepts the CIDR, which may have leading zeros or host bits.
-pub(crate) fn is_loose_cidr(text: &str) -> bool {
-    cidr_fault(text) != Some(NOT_CIDR)
+/// Reads a CIDR as Go's lenient parser does, which allows leading zeros and host bits.
+pub(crate) fn loose_cidr(text: &str) -> Option<IpNet> {
+    let (address, length) = text.split_once('/')?;
+    let bits = length.parse().ok().filter(|_| !length.starts_with('+'))?;
+    IpNet::new(names::parse_ip_sloppy(address)?, bits).ok()
 }
 
 fn is_mapped(ip: &IpAddr) -> bool {
@@ -187,13 +189,7 @@ fn is_mapped(ip: &IpAddr) -> bool {
 }
 
 fn cidr_fault(text: &str) -> Option<&'static str> {
-    let (address, length) = text.split_once('/').unwrap_or((text, ""));
-    let bits = length
-        .parse::<u8>()
-        .ok()
-        .filter(|_| length.bytes().all(|byte| byte.is_ascii_digit()));
-    let net = names::parse_ip_sloppy(address).zip(bits);
-    let Some(net) = net.and_then(|(ip, bits)| IpNet::new(ip, bits).ok()) else {
+    let Some((net, (address, length))) = loose_cidr(text).zip(text.split_once('/')) else {
         return Some(NOT_CIDR);
     };
     if address.parse::<IpAddr>().is_err() || length.len() > 1 && length.starts_with('0') {

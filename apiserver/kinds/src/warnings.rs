@@ -148,10 +148,7 @@ pub fn ip(out: &mut Vec<String>, field: &Cursor) {
 /// As [`ip`], for a CIDR.
 pub fn cidr(out: &mut Vec<String>, field: &Cursor) {
     let text = field.str();
-    let parsed = text
-        .split_once('/')
-        .and_then(|(ip, bits)| IpNet::new(names::parse_ip_sloppy(ip)?, bits.parse().ok()?).ok());
-    let warning = match parsed {
+    let warning = match crate::check::loose_cidr(text) {
         Some(net) if net.trunc() != net => format!(
             "CIDR value {text:?} is ambiguous in this context (should be \"{}\" or \"{}\"?)",
             net.trunc(),

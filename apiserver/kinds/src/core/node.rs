@@ -235,7 +235,7 @@ fn pod_cidrs(e: &mut FieldErrors, list: &Cursor) {
     let malformed = list
         .items()
         .enumerate()
-        .find(|(_, cidr)| !check::is_loose_cidr(cidr.str()));
+        .find(|(_, cidr)| check::loose_cidr(cidr.str()).is_none());
     if let Some((index, cidr)) = &malformed {
         let detail = format!(
             "invalid PodCIDRs. failed to check with dual stack with error:invalid CIDR[{index}]: <nil> \

@@ -1,6 +1,5 @@
 //! NetworkPolicy.
 
-use ipnet::IpNet;
 use jiff::Timestamp;
 use keelson_machinery::{Cursor, FieldErrors, Value, names};
 use serde_json::json;
@@ -153,11 +152,14 @@ fn ip_block(e: &mut FieldErrors, c: &Cursor) {
     if check::required(e, &cidr) {
         check::cidr(e, &cidr);
     }
-    let all = cidr.str().parse::<IpNet>().ok();
+    // An unreadable block has no effect, and its repair must pass the checks below.
+    let Some(all) = check::loose_cidr(cidr.str()) else {
+        return;
+    };
     for except in c.child("except").items() {
         check::cidr(e, &except);
-        let nets = all.zip(except.str().parse::<IpNet>().ok());
-        if nets.is_some_and(|(all, net)| !all.contains(&net) || all.prefix_len() >= net.prefix_len()) {
+        let net = check::loose_cidr(except.str());
+        if net.is_some_and(|net| !all.contains(&net) || all.prefix_len() >= net.prefix_len()) {
             check::invalid_str(e, &except, "must be a strict subset of `cidr`");
         }
     }
