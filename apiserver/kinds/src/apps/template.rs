@@ -35,9 +35,10 @@ pub fn template(e: &mut FieldErrors, spec: &Cursor, old: Option<&Value>, kind: &
     }
 }
 
-/// An unreadable selector hides the errors of a new object's template. An update's selector may be excused.
+/// An unreadable selector hides the template's errors, unless the stored one is unreadable too and may excuse it.
 pub(super) fn is_skipped(spec: &Cursor, old: Option<&Value>) -> bool {
-    old.is_none() && Selector::from_label_selector(spec.child("selector").value()).is_err()
+    let is_readable = |spec: &Value| Selector::from_label_selector(&spec["selector"]).is_ok();
+    !is_readable(spec.value()) && old.is_none_or(|old| is_readable(&old["spec"]))
 }
 
 /// `apps/v1` never lets a selector change.
@@ -52,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unreadable_selector_hides_the_template_only_in_a_create() {
+    fn unreadable_selector_hides_the_template_unless_it_is_stored() {
         use crate::apps::{Deployment, ReplicaSet, StatefulSet};
         use crate::testing::{create, update};
 
@@ -67,6 +68,10 @@ mod tests {
             let refused = create(kind, empty.clone());
             assert!(!refused.is_empty() && !names_template(refused));
             assert!(names_template(update(kind, empty.clone(), sound.clone())));
+            let mut readable = sound.clone();
+            readable["spec"]["selector"] = json!({"matchLabels": {"a": "c"}});
+            let refused = update(kind, empty.clone(), readable);
+            assert!(!refused.is_empty() && !names_template(refused));
         }
     }
 }
