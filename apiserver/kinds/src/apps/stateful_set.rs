@@ -242,15 +242,16 @@ fn pods(e: &mut FieldErrors, spec: &Cursor) {
     set::remove(pod, "subdomain");
     let names = cells::list(&spec.value()["volumeClaimTemplates"]).iter();
     let mut seen = std::collections::HashSet::new();
-    let names: Vec<Value> = names
-        .map(|claim| claim["metadata"]["name"].clone())
-        .filter(|name| seen.insert(name.clone()))
+    let names: Vec<&str> = names
+        .map(|claim| claim["metadata"]["name"].as_str().unwrap_or(""))
+        .filter(|name| seen.insert(*name))
         .collect();
     if !names.is_empty() {
-        let claimed = |name: &Value| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
+        let claimed = |name: &&str| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
         let mut volumes: Vec<Value> = names.iter().map(claimed).collect();
         let others = cells::list(&pod["volumes"]).iter();
-        volumes.extend(others.filter(|volume| !seen.contains(&volume["name"])).cloned());
+        let is_unclaimed = |volume: &&Value| !seen.contains(volume["name"].as_str().unwrap_or(""));
+        volumes.extend(others.filter(is_unclaimed).cloned());
         set::put(pod, "volumes", volumes);
     }
     let at = spec.path().child("template");

@@ -55,7 +55,10 @@ pub fn sources(e: &mut FieldErrors, c: &Cursor) {
             count += 1;
             trust_bundle(e, &bundle);
             let path = bundle.child("path").str();
-            take(e, c, &mut paths, path, path);
+            // Upstream counts an empty path only for this source.
+            if !paths.insert(path) {
+                e.invalid(c.path(), path, DUPLICATE);
+            }
         }
         let certificate = source.child("podCertificate");
         if !certificate.is_absent() {
