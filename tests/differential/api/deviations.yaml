@@ -12,6 +12,8 @@ wording:
   - {reason: wording, why: &why2 'The order of fields in a quoted selector or patch result.',
      at: '', upstream: '^\w+: \S+ Invalid value: \{"matchLabels":'}
   - {reason: wording, why: *why2, at: '', upstream: '^\w+: patch: Invalid value: "(\{|map\[)', ignore: 'value: "(\{|map\[).*[\]}]"'}
+  - {reason: wording, why: 'Of two malformed times in a strategic patch, each server reports the first in its own order of fields.',
+     at: '', body: '"eventTime":.*"(creation|deletion)Timestamp":', upstream: '^\w+: patch: Invalid value: "map\[.*: parsing time ', ignore: '\.000000'}
   - {reason: wording, why: 'An empty list or map is quoted as null.',
      at: '', upstream: '^\w+: \S+ (Invalid|Unsupported) value: (\{\}|\[\]|null)', ignore: ' value: (\{\}|\[\]|null)'}
   - {reason: wording, why: 'In a dry run, upstream names a storage key without its prefix.',

@@ -85,6 +85,10 @@ differences:
      case: '^(HorizontalPodAutoscaler|listed/autoscaler)', at: ^/metadata/generation$, keelson: '^[12]$'}
   - {reason: version, why: *why7, case: ^stored forms, after: '"HorizontalPodAutoscaler"', at: ^/metadata/generation$, upstream: ^1$, keelson: '^[2-4]$'}
   - {reason: version, why: *why7, case: '^HorizontalPodAutoscaler.*/generation=-', at: ^(code|error)$, upstream: 'metadata\.generation: ', keelson: ^$}
+  - {reason: version, why: *why7,
+     case: '^HorizontalPodAutoscaler\S* Apply /metadata/generation=\d+$', at: '^/metadata/managedFields/editor,Apply,/time$', keelson: ^$}
+  - {reason: version, why: 'A new effect resets the time of a device taint.',
+     case: '^DeviceTaintRule Table .*/spec/taint/effect=', at: ^/rows/0/cells/4$, upstream: '^"<invalid>"$', keelson: '^"\ds"$'}
   - {reason: version, why: &why8 'CSINodes and DeviceTaintRules gained a status.',
      case: ^(CSINode|DeviceTaintRule), at: ^/status$, upstream: ^$, keelson: '^\{\}$'}
   - {reason: version, why: *why8, case: ^DeviceTaintRule Merge metadata through status$, at: ^code$, upstream: ^404, keelson: ^200}

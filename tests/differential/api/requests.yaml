@@ -360,6 +360,33 @@ order-of-errors:
             served: true
             storage: true
             schema: {openAPIV3Schema: {type: object, id: a, x-kubernetes-validations: [{rule: "true", fieldPath: .absent}]}}
+dependent-errors:
+  - - POST /apis/networking.k8s.io/v1/~/networkpolicies?dryRun=All
+    - {metadata: {name: a}, spec: {ingress: [{from: [{ipBlock: {cidr: 10.0.0.0/8, except: [192.0.02.0/24, 10.01.0.0/16]}}]}]}}
+    - {metadata: {name: a}, spec: {ingress: [{from: [{ipBlock: {cidr: 010.0.0.0/8, except: [192.0.2.0/24]}}]}]}}
+    - {metadata: {name: a}, spec: {ingress: [{from: [{ipBlock: {cidr: a, except: [b]}}, {ipBlock: {except: [b]}}]}]}}
+  - - POST /api/v1/~/podtemplates?dryRun=All
+    - metadata: {name: a}
+      template:
+        spec:
+          containers: *containers
+          volumes:
+            - {name: a, projected: {sources: [{clusterTrustBundle: {name: a}}, {clusterTrustBundle: {name: b}}]}}
+            - {name: b, projected: {sources: [{clusterTrustBundle: {name: a}}, {secret: {name: a, items: [{key: a}, {key: b}]}}]}}
+  - - POST /apis/apps/v1/~/replicasets
+    - &selecting
+      metadata: {name: selecting}
+      spec: {selector: {matchLabels: {app: a}}, template: {metadata: {labels: {app: a}}, spec: {containers: *containers}}}
+  - [POST /apis/apps/v1/~/deployments, *selecting]
+  - [POST /apis/apps/v1/~/statefulsets, *selecting]
+  - - MERGE /apis/apps/v1/~/replicasets/selecting?dryRun=All
+    - &unreadable {spec: {selector: {matchLabels: {app: not valid}}, template: {spec: {nodeName: Not valid}}}}
+  - [MERGE /apis/apps/v1/~/deployments/selecting?dryRun=All, *unreadable]
+  - - MERGE /apis/apps/v1/~/statefulsets/selecting?dryRun=All
+    - *unreadable
+    - {spec: {volumeClaimTemplates: [{metadata: {}}], template: {spec: {volumes: [{}]}}}}
+  - [POST /api/v1/~/events, {metadata: {name: timed}, involvedObject: {namespace: default}}]
+  - [STRATEGIC /api/v1/~/events/timed?dryRun=All, {eventTime: "2001-02-03", metadata: {creationTimestamp: "2001-02-03"}}]
 volumes:
   - - POST /api/v1/persistentvolumes?dryRun=All
     - metadata: {name: ab}
