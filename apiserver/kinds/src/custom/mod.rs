@@ -171,12 +171,12 @@ fn is_retired(definition: &Value, version: &Value) -> bool {
 /// Validates a default value against the schema that declares it.
 pub(crate) fn validate_default(schema: &Value, default: &Cursor, is_resource: bool) -> FieldErrors {
     let (mut e, value) = (FieldErrors::default(), default.value());
-    if is_resource && value.is_object() {
-        rules::embedded::validate(&mut e, &Cursor::root(value));
+    let rules = Rules::of_default(schema, is_resource);
+    rules.check_embedded(default.path(), value, &mut e);
+    if !e.is_empty() {
+        return e;
     }
-    if e.is_empty() {
-        Rules::of_default(schema).check("", value, None, &mut e);
-    }
+    rules.check("", value, None, &mut e);
     let path = default.path().to_string();
     rules::move_below(&path, &mut e);
     if e.is_empty()

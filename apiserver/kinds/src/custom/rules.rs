@@ -195,8 +195,10 @@ impl Rules {
     }
 
     /// The rules for a default value, for which upstream checks neither list types nor int-or-string.
-    pub(super) fn of_default(schema: &Value) -> Self {
+    pub(super) fn of_default(schema: &Value, is_resource: bool) -> Self {
         let mut rules = Self::of(schema);
+        rules.embedded |= is_resource;
+        rules.leads_to_embedded |= is_resource;
         rules.relax(|rules| (rules.list_type, rules.int_or_string) = (None, false));
         rules
     }
@@ -215,20 +217,9 @@ impl Rules {
         }
     }
 
-    /// Adds every error of a value at `path`; `old` is what an update found there.
+    /// Adds the errors of a value at `path`, but not those of embedded resources; `old` is what an update found there.
     pub(super) fn check(&self, path: &str, value: &Value, old: Option<&Value>, e: &mut FieldErrors) {
-        if has_enough(e) {
-            return;
-        }
-        if old.is_some_and(|old| self.is_unchanged(value, old)) {
-            if self.leads_to_embedded {
-                let path = if path.is_empty() {
-                    Path::default()
-                } else {
-                    Path::new(path)
-                };
-                self.check_embedded(&path, value, e);
-            }
+        if has_enough(e) || old.is_some_and(|old| self.is_unchanged(value, old)) {
             return;
         }
         self.check_kind(path, value, e);
@@ -254,9 +245,6 @@ impl Rules {
         }
         if let Value::Object(map) = value {
             self.check_map(path, map, old, e);
-            if self.embedded {
-                embedded::validate(e, &Cursor::at(value, Path::new(path)));
-            }
         }
     }
 
@@ -276,6 +264,7 @@ impl Rules {
         {
             found.0.retain(|error| !is_duplicate(error));
         }
+        self.check_embedded(&Path::default(), value, &mut found);
         move_below(root, &mut found);
         e.extend(found);
         let Some(old) = old.filter(|_| root.is_empty()) else {
@@ -288,8 +277,8 @@ impl Rules {
         }
     }
 
-    /// Validates only the embedded resources within a value.
-    fn check_embedded(&self, path: &Path, value: &Value, e: &mut FieldErrors) {
+    /// Validates the type and metadata of the embedded resources within a value, even of unchanged ones.
+    pub(super) fn check_embedded(&self, path: &Path, value: &Value, e: &mut FieldErrors) {
         if !self.leads_to_embedded || has_enough(e) {
             return;
         }
@@ -297,8 +286,10 @@ impl Rules {
             embedded::validate(e, &Cursor::at(value, path.clone()));
         }
         for (name, value) in value.as_object().into_iter().flatten() {
-            if let Some(rules) = self.child(name) {
+            if let Some(rules) = self.properties.get(name) {
                 rules.check_embedded(&path.child(name), value, e);
+            } else if let Some(rules) = &self.additional {
+                rules.check_embedded(&path.key(name), value, e);
             }
         }
         if let Some(rules) = &self.items {

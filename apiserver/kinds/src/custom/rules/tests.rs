@@ -5,7 +5,7 @@ use serde_json::json;
 
 fn errors(schema: Value, value: Value, old: Option<Value>) -> Vec<String> {
     let mut e = FieldErrors::default();
-    Rules::of(&schema).check("", &value, old.as_ref(), &mut e);
+    Rules::of(&schema).check_write("", &value, old.as_ref(), &mut e);
     e.0.iter().map(ToString::to_string).collect()
 }
 
