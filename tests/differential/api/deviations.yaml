@@ -14,6 +14,9 @@ wording:
   - {reason: wording, why: *why2, at: '', upstream: '^\w+: patch: Invalid value: "(\{|map\[)', ignore: 'value: "(\{|map\[).*[\]}]"'}
   - {reason: wording, why: 'Of two malformed times in a strategic patch, each server reports the first in its own order of fields.',
      at: '', body: '"eventTime":.*"(creation|deletion)Timestamp":', upstream: '^\w+: patch: Invalid value: "map\[.*: parsing time ', ignore: '\.000000'}
+  - {reason: wording, why: 'If a default has the wrong type, upstream names its unrecognized format, and Keelson the type.',
+     at: '', body: '"format":', upstream: '^FieldValueTypeInvalid: \S+\.default\S*: Invalid value: "(int64|float64)?": .* must be of type ',
+     ignore: 'value: "\w*"|of type .*'}
   - {reason: wording, why: 'An empty list or map is quoted as null.',
      at: '', upstream: '^\w+: \S+ (Invalid|Unsupported) value: (\{\}|\[\]|null)', ignore: ' value: (\{\}|\[\]|null)'}
   - {reason: wording, why: 'In a dry run, upstream names a storage key without its prefix.',
@@ -119,6 +122,9 @@ differences:
   - {reason: upstream-bug, shownBy: listed/upstream-bugs,
      why: 'It refuses every update of a Service that an older release stored with a needless externalTrafficPolicy.',
      case: ^(stored forms|listed), at: ^code$, upstream: 'may only be set for externally-accessible services$', keelson: ^$}
+  - {reason: upstream-bug, shownBy: listed/upstream-bugs,
+     why: 'A server-side apply of the manifest that kubectl last applied conflicts with kubectl, if the server has added to an atomic list.',
+     case: ^(stored forms|listed/upstream-bugs), at: ^code$, upstream: '^FieldManagerConflict: \.endpoints: conflict with "kubectl-client-side-apply"', keelson: ^$}
   - {reason: upstream-bug, shownBy: 'ResourceClaim Table /status/reservedFor=null',
      why: &why8 'It cannot print a ResourceClaim''s status as a table, and adds a cell without a column to IPAddresses.',
      case: '^ResourceClaim Table.*/status', at: ^code$, upstream: ^406 only the following media types, keelson: ^(200|400|422)}

@@ -56,7 +56,7 @@ differences:
      case: '^Node Table .*architecture', at: ^/rows/0/cells/8$, keelson: '(?s) \(.+\)"$'}
   - {reason: version, why: &separate 'A ServiceCIDR''s spec and status can only be written separately.',
      case: '^ServiceCIDR .*/status', at: '^/status|managedFields', keelson: ^$}
-  - {reason: version, why: *separate, case: '(?s)^ServiceCIDR Apply .*/status', at: '^/metadata/managedFields/differential,Update,$',
+  - {reason: version, why: *separate, case: '(?s)^ServiceCIDR (Apply .*/status|.*/status.* /spec/cidrs|.*/spec/cidrs.* /status)', at: '^/metadata/managedFields/differential,Update,$',
      upstream: ^$, keelson: '"fieldsV1":\{"f:spec":\{"f:cidrs":\{\}\}\}'}
   - {reason: version, why: 'A write to a status that discards metadata no longer owns that metadata.',
      case: '^(ResourceClaim|ServiceCIDR) ', at: '^/metadata/managedFields/\w+,(Apply|Update),status(/fieldsV1/f:metadata)?$',

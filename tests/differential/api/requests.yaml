@@ -283,6 +283,22 @@ schemas:
     - metadata: {name: things.b.example}
       spec:
         <<: *definition
+        versions:
+          - <<: *version
+            schema:
+              openAPIV3Schema:
+                type: object
+                properties:
+                  a: {type: array, format: colour, items: {type: string}, default: {}}
+                  b:
+                    type: object
+                    default: {a: {a: 1}}
+                    properties: {a: &embedded {type: object, x-kubernetes-embedded-resource: true, properties: {a: {type: boolean}}}}
+                  c: {type: object, default: {a: {a: 1}}, additionalProperties: *embedded}
+                  d: {type: array, default: [{a: 1}], items: *embedded}
+    - metadata: {name: things.b.example}
+      spec:
+        <<: *definition
         versions: [{<<: *version, selectableFields: [{jsonPath: ""}], schema: {openAPIV3Schema: {type: object, id: a}}}]
 repeated-owners:
   - - POST /api/v1/~/configmaps
@@ -400,6 +416,19 @@ volumes:
     - {metadata: {name: a}, template: {spec: {containers: [{name: a, image: a}], volumes: [{name: a, iscsi: *iscsi}, {name: ab, iscsi: *iscsi}]}}}
   - - TABLE-POST /api/v1/~/persistentvolumeclaims?dryRun=All
     - {metadata: {name: a}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}, volumeAttributesClassName: ''}}
+embedded-resources:
+  - - POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
+    - metadata: {name: as.embedded.example}
+      spec:
+        group: embedded.example
+        scope: Cluster
+        names: {plural: as, kind: A}
+        versions:
+          - {name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {
+              one: *embedded, map: {type: object, additionalProperties: *embedded}, list: {type: array, items: *embedded}}}}}
+  - [WAIT /apis/embedded.example/v1/as, '']
+  - - POST /apis/embedded.example/v1/as?dryRun=All
+    - {apiVersion: embedded.example/v1, kind: A, metadata: {name: a}, one: {a: 1}, map: {k: {a: 1}}, list: [{a: 1}]}
 shared-fields:
   - - POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
     - metadata: {name: as.shared.example}
@@ -491,6 +520,12 @@ control-characters:
   - ['GET /api/v1/~/events?dryRun=All&fieldSelector=reason%3Da%00type%5C%3DForged', '']
 # Directed cases of deviations.yaml.
 upstream-bugs:
+  - - POST /apis/discovery.k8s.io/v1/~/endpointslices?fieldManager=kubectl-client-side-apply
+    - <<: &slice {apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, addressType: IPv4, endpoints: [{addresses: [10.1.0.1]}]}
+      metadata:
+        name: bugs
+        annotations: {kubectl.kubernetes.io/last-applied-configuration: '{"apiVersion":"discovery.k8s.io/v1","kind":"EndpointSlice","endpoints":[{"addresses":["10.1.0.1"]}]}'}
+  - [APPLY /apis/discovery.k8s.io/v1/~/endpointslices/bugs?fieldManager=kubectl&dryRun=All, {<<: *slice, metadata: {name: bugs}}]
   - - STORE /registry/services/specs/default/bugs
     - {apiVersion: v1, kind: Service, metadata: {name: bugs, namespace: default, uid: bugs, creationTimestamp: "2018-01-01T00:00:00Z"},
        spec: {clusterIP: 10.96.0.78, ports: [{port: 80}], externalTrafficPolicy: Cluster}}
