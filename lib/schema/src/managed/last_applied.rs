@@ -12,7 +12,6 @@ use crate::types::TypeDef;
 
 /// The manager of `kubectl apply --server-side`.
 pub(super) const MANAGER: &str = "kubectl";
-const CLIENT_SIDE_MANAGER: &str = "kubectl-client-side-apply";
 pub(super) const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// All annotations of an object, with their keys.
 const ANNOTATIONS_BYTES_MAX: usize = 256 << 10;
@@ -29,18 +28,11 @@ pub(super) fn excuse(conflicts: &mut Vec<(&Entry, Set)>, live: &Value, def: &Typ
     let changed = compare_objects(&noted, live, def);
     let unchanged = [changed.modified, changed.added, changed.removed]
         .iter()
-        .fold(named.clone(), Set::difference);
+        .fold(named, Set::difference);
     for (_, fields) in conflicts.iter_mut() {
         fields.subtract(&unchanged);
     }
     conflicts.retain(|(_, fields)| !fields.is_empty());
-    // What kubectl alone owns differs from the annotation only by defaults. Upstream reports a conflict there.
-    if conflicts
-        .iter()
-        .all(|(owner, fields)| owner.manager == CLIENT_SIDE_MANAGER && fields.is_within(&named))
-    {
-        conflicts.clear();
-    }
 }
 
 /// Rewrites the annotation if the object has one, or removes it if it no longer fits.
