@@ -253,8 +253,11 @@ impl NodePorts {
                     given.add(&spec["ports"][index]);
                 }
             }
-            let wanted = u16::try_from(spec["healthCheckNodePort"].as_u64().unwrap_or(0)).unwrap_or(0);
-            if needs_health_check(spec) && (wanted != 0) == asked {
+            // A number that is no port stays, so that validation reports it.
+            if let Ok(wanted) = u16::try_from(spec["healthCheckNodePort"].as_i64().unwrap_or(0))
+                && needs_health_check(spec)
+                && (wanted != 0) == asked
+            {
                 spec["healthCheckNodePort"] = take(bitmap, wanted, count)?.into();
             }
         }
