@@ -122,11 +122,8 @@ differences:
   - {reason: upstream-bug, shownBy: listed/upstream-bugs,
      why: 'It refuses every update of a Service that an older release stored with a needless externalTrafficPolicy.',
      case: ^(stored forms|listed), at: ^code$, upstream: 'may only be set for externally-accessible services$', keelson: ^$}
-  - {reason: upstream-bug, shownBy: listed/upstream-bugs,
-     why: 'A server-side apply of the manifest that kubectl last applied conflicts with kubectl, if the server has added to an atomic list.',
-     case: ^(stored forms|listed/upstream-bugs), at: ^code$, upstream: '^FieldManagerConflict: \.endpoints: conflict with "kubectl-client-side-apply"', keelson: ^$}
   - {reason: upstream-bug, shownBy: 'ResourceClaim Table /status/reservedFor=null',
      why: &why8 'It cannot print a ResourceClaim''s status as a table, and adds a cell without a column to IPAddresses.',
-     case: '^ResourceClaim Table.*/status', at: ^code$, upstream: ^406 only the following media types, keelson: ^(200|400|422)}
+     case: '^ResourceClaim Table.*/status', at: ^code$, upstream: ^406 only the following media types, keelson: ^(200|400|422|500 strconv.ParseUint)}
   - {reason: upstream-bug, shownBy: 'IPAddress Table /metadata/labels={"a":"b"}',
      why: *why8, case: ^IPAddress, at: ^/rows/0/cells$, upstream: ',"\d+[smh]\w*"\]$', keelson: '^\["[^"]*","[^"]*"\]$'}

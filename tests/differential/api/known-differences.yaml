@@ -76,6 +76,7 @@ differences:
      case: '^Resource(Claim|Slice)', at: ^error$, keelson: '^FieldValueDuplicate: \S+\]: ', alongside: '\]\.\w+: Duplicate value'}
   - {reason: version, why: *why5, case: '^Resource(Claim|Slice)', at: ^error$, upstream: ^FieldValueDuplicate, alongside: '(\]|\[\d\d+\]\.\w+): Duplicate value'}
   - {reason: version, why: *why5, case: '^DeviceClass.*/spec/selectors=\[', at: ^error$, upstream: 'selectors\[\d+\].*compilation failed', keelson: ^$}
+  - {reason: version, why: *why5, case: '^ResourceClaim.*/constraints=\[(\{[^{}]*\},){32}', at: ^error$, upstream: 'constraints\[\d+\]\.', keelson: ^$}
   - {reason: version, why: *why5, case: '^ResourceClaim.*Attribute=""', at: ^error$, either: 'Attribute: '}
   - {reason: version, why: &why6 'DRA: counters moved to slices of their own, and an empty device list is omitted.',
      case: ^ResourceSlice, at: ^(code|error)$, either: 'only one of `sharedCounters` or `devices`|\.counterSet: Invalid value'}

@@ -347,6 +347,9 @@ exact-floats:
     - '{"metadata":{"name":"a"},"revision":1,"data":{"a":[94.52706955539223,23.308445025757262,99.25434121760651]}}'
 order-of-errors:
   - - POST /api/v1/~/services?dryRun=All
+    - {metadata: {name: a}, spec: &local {type: LoadBalancer, externalTrafficPolicy: Local, ports: [{port: 80}], healthCheckNodePort: -1}}
+    - {metadata: {name: a}, spec: {<<: *local, selector: {a: not valid}}}
+    - {metadata: {name: a}, spec: {<<: *local, selector: {a: not valid}, healthCheckNodePort: 65536}}
     - {metadata: {name: a}, spec: {clusterIP: 127.0.0.1}}
     - {metadata: {name: a}, spec: {type: NodePort, ports: [{name: a, port: 0, nodePort: 30011}, {name: b, port: 81, nodePort: 30011}]}}
   - - POST /api/v1/~/pods?dryRun=All
@@ -453,6 +456,19 @@ shared-fields:
     - {apiVersion: shared.example/v1, kind: A, metadata: {name: a}, spec: {size: 1}}
   - - APPLY /apis/shared.example/v1/as/a?fieldManager=kubectl&dryRun=All
     - {apiVersion: shared.example/v1, kind: A, metadata: {name: a}, spec: {size: 2, map: {b: c}}}
+last-applied:
+  - - POST /apis/discovery.k8s.io/v1/~/endpointslices?fieldManager=kubectl-client-side-apply
+    - <<: &slice {apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, addressType: IPv4, endpoints: [{addresses: [10.1.0.1]}]}
+      metadata:
+        name: applied
+        annotations: {kubectl.kubernetes.io/last-applied-configuration: '{"apiVersion":"discovery.k8s.io/v1","kind":"EndpointSlice","endpoints":[{"addresses":["10.1.0.1"]}]}'}
+  - [APPLY /apis/discovery.k8s.io/v1/~/endpointslices/applied?fieldManager=kubectl&dryRun=All, {<<: *slice, metadata: {name: applied}}]
+  - [POST /api/v1/~/services?fieldManager=other, {metadata: {name: applied}, spec: {selector: {a: a}, ports: [{port: 80}]}}]
+  - - MERGE /api/v1/~/services/applied?fieldManager=kubectl-client-side-apply
+    - metadata: {annotations: {kubectl.kubernetes.io/last-applied-configuration: '{"apiVersion":"v1","kind":"Service","spec":{"selector":{"b":"b"}}}'}}
+      spec: {selector: {b: b}}
+  - - APPLY /api/v1/~/services/applied?fieldManager=kubectl&dryRun=All
+    - {apiVersion: v1, kind: Service, metadata: {name: applied}, spec: {selector: {b: b}}}
 scale:
   - [POST /apis/apps/v1/~/deployments, {metadata: {name: scaled}, spec: &scaled {replicas: 2, selector: {matchLabels: {a: b}}, template: &scaled-pods {metadata: {labels: {a: b}}, spec: {containers: *containers}}}}]
   - [POST /apis/apps/v1/~/replicasets, {metadata: {name: scaled}, spec: *scaled}]
@@ -520,12 +536,6 @@ control-characters:
   - ['GET /api/v1/~/events?dryRun=All&fieldSelector=reason%3Da%00type%5C%3DForged', '']
 # Directed cases of deviations.yaml.
 upstream-bugs:
-  - - POST /apis/discovery.k8s.io/v1/~/endpointslices?fieldManager=kubectl-client-side-apply
-    - <<: &slice {apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, addressType: IPv4, endpoints: [{addresses: [10.1.0.1]}]}
-      metadata:
-        name: bugs
-        annotations: {kubectl.kubernetes.io/last-applied-configuration: '{"apiVersion":"discovery.k8s.io/v1","kind":"EndpointSlice","endpoints":[{"addresses":["10.1.0.1"]}]}'}
-  - [APPLY /apis/discovery.k8s.io/v1/~/endpointslices/bugs?fieldManager=kubectl&dryRun=All, {<<: *slice, metadata: {name: bugs}}]
   - - STORE /registry/services/specs/default/bugs
     - {apiVersion: v1, kind: Service, metadata: {name: bugs, namespace: default, uid: bugs, creationTimestamp: "2018-01-01T00:00:00Z"},
        spec: {clusterIP: 10.96.0.78, ports: [{port: 80}], externalTrafficPolicy: Cluster}}
