@@ -14,9 +14,6 @@ wording:
   - {reason: wording, why: *why2, at: '', upstream: '^\w+: patch: Invalid value: "(\{|map\[)', ignore: 'value: "(\{|map\[).*[\]}]"'}
   - {reason: wording, why: 'Of two malformed times in a strategic patch, each server reports the first in its own order of fields.',
      at: '', body: '"eventTime":.*"(creation|deletion)Timestamp":', upstream: '^\w+: patch: Invalid value: "map\[.*: parsing time ', ignore: '\.000000'}
-  - {reason: wording, why: 'If a default has the wrong type, upstream names its unrecognized format, and Keelson the type.',
-     at: '', body: '"format":', upstream: '^FieldValueTypeInvalid: \S+\.default\S*: Invalid value: "(int64|float64)?": .* must be of type ',
-     ignore: 'value: "\w*"|of type .*'}
   - {reason: wording, why: 'An empty list or map is quoted as null.',
      at: '', upstream: '^\w+: \S+ (Invalid|Unsupported) value: (\{\}|\[\]|null)', ignore: ' value: (\{\}|\[\]|null)'}
   - {reason: wording, why: 'In a dry run, upstream names a storage key without its prefix.',

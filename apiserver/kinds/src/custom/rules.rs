@@ -189,31 +189,41 @@ impl Rules {
 
     /// The rules for a write through the status subresource, which does not validate embedded resources.
     pub(super) fn of_status(root: &Value) -> Self {
-        let mut rules = Self::of(&root["properties"]["status"]);
-        rules.relax(|rules| rules.embedded = false);
+        let schema = &root["properties"]["status"];
+        let mut rules = Self::of(schema);
+        rules.adjust(schema, |rules, _| rules.embedded = false);
         rules
     }
 
-    /// The rules for a default value, for which upstream checks neither list types nor int-or-string.
+    /// The rules for a default value, for which upstream checks neither list types nor int-or-string, and keeps every format.
     pub(super) fn of_default(schema: &Value, is_resource: bool) -> Self {
         let mut rules = Self::of(schema);
         rules.embedded |= is_resource;
         rules.leads_to_embedded |= is_resource;
-        rules.relax(|rules| (rules.list_type, rules.int_or_string) = (None, false));
+        rules.adjust(schema, |rules, schema| {
+            (rules.list_type, rules.int_or_string) = (None, false);
+            let format = schema["format"].as_str().filter(|format| !format.is_empty());
+            rules.format = format.map(str::to_owned);
+        });
         rules
     }
 
-    fn relax(&mut self, change: fn(&mut Self)) {
-        change(self);
-        let elements = self
-            .additional
-            .as_deref_mut()
-            .into_iter()
-            .chain(self.items.as_deref_mut());
-        // Shared rules have nothing to relax.
-        let properties = self.properties.values_mut().filter_map(Arc::get_mut);
-        for child in properties.chain(elements) {
-            child.relax(change);
+    /// Changes these rules and all below them, each with the schema that it was read from.
+    fn adjust(&mut self, schema: &Value, change: fn(&mut Self, &Value)) {
+        change(self, schema);
+        for (name, child) in [
+            ("additionalProperties", &mut self.additional),
+            ("items", &mut self.items),
+        ] {
+            if let Some(child) = child {
+                child.adjust(&schema[name], change);
+            }
+        }
+        for (name, child) in &mut self.properties {
+            // Shared rules have only a type.
+            if let Some(child) = Arc::get_mut(child) {
+                child.adjust(&schema["properties"][name], change);
+            }
         }
     }
 
