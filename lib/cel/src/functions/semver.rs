@@ -72,7 +72,8 @@ fn normal(text: &str) -> String {
             trimmed => trimmed,
         })
         .collect();
-    while parts.len() < 3 {
+    // A short version may have no pre-release or build.
+    while parts.len() < 3 && rest.is_empty() {
         parts.push("0");
     }
     format!("{}{rest}", parts.join("."))
