@@ -419,7 +419,10 @@ fn merge_lists(live: &[Value], config: &[Value], of: Type<'_>) -> Vec<Value> {
             }
             if at_config == config.len() || next_shared != Some(element.as_str()) {
                 at_live += 1;
-                continue;
+                // As upstream, a duplicate behind the last shared item gives its place to the next applied one.
+                if next_shared.is_some() {
+                    continue;
+                }
             }
         }
         let Some((element, item)) = config.get(at_config) else {
@@ -432,6 +435,7 @@ fn merge_lists(live: &[Value], config: &[Value], of: Type<'_>) -> Vec<Value> {
         at_config += 1;
         if next_shared == Some(element.as_str()) {
             next_shared = shared.next();
+            at_live += usize::from(live.get(at_live).is_some_and(|(stored, _)| stored == element));
         }
     }
     merged
