@@ -145,6 +145,11 @@ pub trait Kind: Send + Sync + 'static {
         None
     }
 
+    /// Whether a name from `generateName` gets a random suffix.
+    fn suffixes_generated_name(&self) -> bool {
+        true
+    }
+
     /// Whether PUT on a name that does not exist creates it.
     fn create_on_update(&self) -> bool {
         false

@@ -34,6 +34,10 @@ pub struct ServiceCIDR;
 impl Kind for IPAddress {
     resource!("networking.k8s.io", "v1", "ipaddresses");
 
+    fn suffixes_generated_name(&self) -> bool {
+        false
+    }
+
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
         let mut e = strategy::metadata_errors(self, new, old, canonical_ip);
         let parent = Cursor::root(new).child("spec").child("parentRef");

@@ -99,7 +99,11 @@ pub async fn store_new(
     let (mut attempts, mut attempt) = (Attempts::new(value)?, 0);
     loop {
         let mut object = attempts.object()?;
-        let name = rules::generate_name(meta::generate_name(&object), &mut rand::rng());
+        let prefix = meta::generate_name(&object);
+        let name = match target.served.kind.suffixes_generated_name() {
+            true => rules::generate_name(prefix, &mut rand::rng()),
+            false => prefix.to_owned(),
+        };
         meta::set_str(&mut object, "name", &name);
         target.name = name;
         let outcome = attempt_once(api, context, &target, object, dry_run).await;
