@@ -24,6 +24,10 @@ const WARNING_WORK_PARTS: u64 = 10;
 /// Upstream's cost budget for all rules of one object.
 const BUDGET_UNITS: u64 = 10_000_000;
 
+/// The error for a value whose schema has rules, but gives it no CEL type.
+pub(super) const NO_CEL_TYPE: &str =
+    "rule compiler initialization error: failed to convert to declType for CEL validation rules";
+
 /// The rules of a value and of those within it.
 #[derive(Debug)]
 pub(super) struct Expressions {
@@ -323,9 +327,7 @@ impl Judge<'_> {
         unchanged: bool,
     ) -> Result<(), Ended> {
         if of.is_misplaced && !of.rules.is_empty() {
-            let why =
-                "rule compiler initialization error: failed to convert to declType for CEL validation rules";
-            self.refuse(of, path, why.to_owned());
+            self.refuse(of, path, NO_CEL_TYPE.to_owned());
             return Ok(());
         }
         let mut values: Option<(Cel, Option<Cel>)> = None;

@@ -179,13 +179,17 @@ pub(crate) fn validate_default(schema: &Value, default: &Cursor, is_resource: bo
     rules.check("", value, None, &mut e);
     let path = default.path().to_string();
     rules::move_below(&path, &mut e);
-    if e.is_empty()
-        && let Some(expressions) = Expressions::new(schema, is_resource, Untyped::Hidden)
-    {
+    if !e.is_empty() {
+        return e;
+    }
+    if let Some(expressions) = Expressions::new(schema, is_resource, Untyped::Hidden) {
         expressions.judge_at(&path, value, None, &mut e);
         if e.is_empty() {
             expressions.judge_at(&path, value, Some(value), &mut e);
         }
+    } else if !crate::cells::list(&schema["x-kubernetes-validations"]).is_empty() {
+        let kind = schema["type"].as_str().unwrap_or("");
+        e.invalid(default.path(), kind, expressions::NO_CEL_TYPE);
     }
     e
 }
