@@ -49,7 +49,7 @@ impl Kind for Ingress {
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
         let mut e = strategy::metadata_errors(self, new, old, names::is_dns1123_subdomain);
         let spec = Cursor::root(new).child("spec");
-        self::spec(&mut e, &spec, old.is_some());
+        self::spec(&mut e, &spec, old.is_some_and(has_untyped_path));
         let class = spec.child("ingressClassName");
         if !class.is_absent() {
             check::named(&mut e, &class, names::is_dns1123_subdomain);
@@ -116,7 +116,13 @@ impl Kind for Ingress {
     }
 }
 
-fn spec(e: &mut FieldErrors, spec: &Cursor, is_update: bool) {
+fn has_untyped_path(ingress: &Value) -> bool {
+    let rules = cells::list(&ingress["spec"]["rules"]).iter();
+    let mut paths = rules.flat_map(|rule| cells::list(&rule["http"]["paths"]));
+    paths.any(|path| path["pathType"].is_null())
+}
+
+fn spec(e: &mut FieldErrors, spec: &Cursor, was_untyped: bool) {
     let (rules, backend) = (spec.child("rules"), spec.child("defaultBackend"));
     if rules.is_empty() && backend.is_absent() {
         let detail = "either `defaultBackend` or `rules` must be specified";
@@ -142,7 +148,7 @@ fn spec(e: &mut FieldErrors, spec: &Cursor, is_update: bool) {
             e.required(paths.path(), "");
         }
         for path in paths.items() {
-            self::path(e, &path, is_update);
+            self::path(e, &path, was_untyped);
         }
     }
     for tls in spec.child("tls").items() {
@@ -163,12 +169,12 @@ fn host_name(e: &mut FieldErrors, c: &Cursor) {
     }
 }
 
-fn path(e: &mut FieldErrors, c: &Cursor, is_update: bool) {
+fn path(e: &mut FieldErrors, c: &Cursor, was_untyped: bool) {
     let (kind, path) = (c.child("pathType"), c.child("path"));
     if kind.is_absent() {
         e.required(kind.path(), "pathType must be specified");
-        // Upstream stops here, but an update may have this error excused.
-        if is_update && !c.child("backend").is_zero() {
+        // Upstream stops here, but a stored path without a type may excuse this error.
+        if was_untyped && !c.child("backend").is_zero() {
             backend(e, &c.child("backend"));
         }
         return;

@@ -31,6 +31,7 @@ pub fn config(e: &mut FieldErrors, spec: &Cursor) {
                 servers.path(),
                 "must provide at least one DNS nameserver when `dnsPolicy` is None",
             );
+            return;
         }
     }
     if servers.len() > NAMESERVERS_MAX {

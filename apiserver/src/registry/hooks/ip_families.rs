@@ -29,7 +29,9 @@ pub fn assign(
     let known = BOTH
         .iter()
         .filter(|known| items(requested).iter().any(|family| family == *known));
-    let is_malformed = known.count() < items(requested).len();
+    let is_known_policy = |policy| ["SingleStack", "PreferDualStack", "RequireDualStack"].contains(&policy);
+    let is_malformed = known.count() < items(requested).len()
+        || !spec["ipFamilyPolicy"].as_str().is_none_or(is_known_policy);
     if spec["type"] == "ExternalName"
         || is_unchanged
         || is_malformed
