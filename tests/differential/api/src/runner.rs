@@ -54,11 +54,9 @@ impl<'a> Runner<'a> {
                     &responses.1.body["message"],
                 ));
             } else if !request.wait {
-                setup.differences.extend(self.unexplained(
-                    &format!("{} setup", suite.name),
-                    std::slice::from_ref(request),
-                    responses,
-                ));
+                let name = format!("{} setup", suite.name);
+                let (differences, _) = self.compare(&name, std::slice::from_ref(request), responses);
+                setup.differences.extend(differences);
             }
         }
         let cases = futures::stream::iter(std::mem::take(&mut suite.cases))
@@ -87,9 +85,11 @@ impl<'a> Runner<'a> {
         for (index, request) in case.requests.iter().enumerate() {
             let responses = self.send(request).await?;
             // After different outcomes, even explained ones, the stored objects differ too.
-            let diverged = responses.0.code != responses.1.code;
+            let mut diverged = responses.0.code != responses.1.code;
             if !request.wait {
-                case.differences = self.unexplained(&name, &case.requests[..=index], responses);
+                let reason;
+                (case.differences, reason) = self.compare(&name, &case.requests[..=index], responses);
+                diverged |= reason == Some(Reason::Timing);
             }
             if diverged || !case.differences.is_empty() {
                 case.requests.truncate(index + 1);
@@ -117,23 +117,26 @@ impl<'a> Runner<'a> {
         tokio::try_join!(upstream, keelson)
     }
 
-    fn unexplained(
+    /// The unexplained differences, and the reason for the others.
+    fn compare(
         &self,
         case: &str,
         requests: &[Request],
         (upstream, keelson): (Response, Response),
-    ) -> Vec<Difference> {
+    ) -> (Vec<Difference>, Option<Reason>) {
         let mut totals = self.totals.borrow_mut();
         totals.requests += 1;
         totals.accepted += usize::from(upstream.code < 300);
         let request = requests.last().expect("responses follow a request");
         let mut differences = compare::responses(request, upstream, keelson);
-        if !differences.is_empty() {
-            match self.known.remove_from(&mut differences, case, requests) {
-                Some(reason) if differences.is_empty() => *totals.explained.entry(reason).or_default() += 1,
-                _ => totals.unexplained += 1,
-            }
+        if differences.is_empty() {
+            return (differences, None);
         }
-        differences
+        let reason = self.known.remove_from(&mut differences, case, requests);
+        match reason {
+            Some(reason) if differences.is_empty() => *totals.explained.entry(reason).or_default() += 1,
+            _ => totals.unexplained += 1,
+        }
+        (differences, reason)
     }
 }
