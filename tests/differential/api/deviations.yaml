@@ -12,8 +12,9 @@ wording:
   - {reason: wording, why: &why2 'The order of fields in a quoted selector or patch result.',
      at: '', upstream: '^\w+: \S+ Invalid value: \{"matchLabels":'}
   - {reason: wording, why: *why2, at: '', upstream: '^\w+: patch: Invalid value: "(\{|map\[)', ignore: 'value: "(\{|map\[).*[\]}]"'}
-  - {reason: wording, why: 'Of two malformed times in a strategic patch, each server reports the first in its own order of fields.',
-     at: '', body: '"eventTime":.*"(creation|deletion)Timestamp":', upstream: '^\w+: patch: Invalid value: "map\[.*: parsing time ', ignore: '\.000000'}
+  - {reason: wording, why: 'Of two malformed values in one request, each server reports the first in its own order of fields.',
+     at: '', body: '(?s)("(2001-02-03|a!)".*){2}', upstream: 'parsing time |illegal base64',
+     ignore: 'parsing time .*|(error decoding from json: )?illegal base64 .*'}
   - {reason: wording, why: 'An empty list or map is quoted as null.',
      at: '', upstream: '^\w+: \S+ (Invalid|Unsupported) value: (\{\}|\[\]|null)', ignore: ' value: (\{\}|\[\]|null)'}
   - {reason: wording, why: 'In a dry run, upstream names a storage key without its prefix.',
@@ -110,6 +111,10 @@ differences:
   - {reason: upstream-bug, shownBy: listed/upstream-bugs,
      why: 'It accepts an array as the default of an object that has a format.',
      case: ^(custom schemas|listed), body: '"default":\[.*"format":', at: ^code$, upstream: ^$, keelson: 'default: .*must be of type object: "array"'}
+  - {reason: upstream-bug, shownBy: listed/upstream-bugs,
+     why: 'It refuses the default of an untyped value for a format that it does not recognize, and ignores in objects.',
+     case: ^(custom schemas|listed), body: x-kubernetes-(preserve-unknown-fields|int-or-string), at: ^code$,
+     upstream: '\.default\S*: .* must be of type colour: "(int64|float64)?"$', keelson: ^$}
   - {reason: upstream-bug, shownBy: 'PersistentVolume/iscsi Create /spec/flexVolume={"driver":"a"}',
      why: 'It does not count flexVolume as a second source.',
      at: ^(code|error)$, alongside: '[sS]pec.flexVolume: Forbidden', either: '[sS]pec.flexVolume'}

@@ -60,7 +60,7 @@ differences:
      upstream: ^$, keelson: '"fieldsV1":\{"f:spec":\{"f:cidrs":\{\}\}\}'}
   - {reason: version, why: 'A write to a status that discards metadata no longer owns that metadata.',
      case: '^(ResourceClaim|ServiceCIDR) ', at: '^/metadata/managedFields/\w+,(Apply|Update),status(/fieldsV1/f:metadata)?$',
-     upstream: '(^|"fieldsV1":\{"f:metadata":)\{"f:(annotations|finalizers|generateName|labels|ownerReferences)":', keelson: ^$}
+     upstream: '(^|"fieldsV1":\{"f:metadata":)\{"f:(annotations|deletionTimestamp|finalizers|generateName|labels|ownerReferences)":', keelson: ^$}
   - {reason: version, why: &why2 'Init containers and sidecars follow the restart rules of other containers.',
      case: '^Pod/(init|sidecar)', at: ^(code|error)$, alongside: 'not allowed for init containers with restart policy Always', either: '^\w+: \S+restartPolicyRules'}
   - {reason: version, why: *why2, at: ^(code|error)$, keelson: 'initContainers\[0\].restartPolicy: Required value: must specify restartPolicy'}
@@ -99,5 +99,8 @@ differences:
   - {reason: version, why: 'A template''s image volume needs a reference.',
      at: ^(code|error)$, upstream: ^$, keelson: 'template\.spec\.volumes\[\d+\]\.image\.reference: Required value$'}
   - {reason: version, why: *why9, case: '^Pod/scheduling [^C].*/resources/limits.*hugepages', at: ^error$, upstream: '^\w+: spec\.resources\.\w+\[hugepages', keelson: ^$}
+  - {reason: version, why: 'A pod-level request of huge pages gets its limit from the containers.',
+     case: '^Pod/scheduling Create .*/containers/0/resources/limits=\{"hugepages', body: '"requests":\{"hugepages', at: ^error$,
+     either: '^\w+: spec\.resources\.limits(: Required value: Limit must be set|\[hugepages)'}
   - {reason: version, why: 'These kinds apply their name rule to the generated name, and no longer to its prefix.',
      case: '^(ReplicationController|DeviceClass)\b.*generateName', at: ^(code|error)$, either: 'metadata\.generateName: Invalid value'}

@@ -404,6 +404,14 @@ dependent-errors:
   - - MERGE /apis/apps/v1/~/statefulsets/selecting?dryRun=All
     - *unreadable
     - {spec: {volumeClaimTemplates: [{metadata: {}}], template: {spec: {volumes: [{}]}}}}
+  - - POST /api/v1/~/podtemplates?dryRun=All
+    - {metadata: {name: a}, template: {spec: {containers: *containers, dnsPolicy: None, dnsConfig: {options: [{}]}}}}
+  - - POST /apis/networking.k8s.io/v1/~/ingresses
+    - {metadata: {name: typed}, spec: {rules: [{http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: a, port: {number: 80}}}}]}}]}}
+  - - MERGE /apis/networking.k8s.io/v1/~/ingresses/typed?dryRun=All
+    - {spec: {rules: [{http: {paths: [{path: /, backend: {service: {name: a, port: {number: -1}}}}]}}]}}
+  - - POST /api/v1/~/services?dryRun=All
+    - {metadata: {name: a}, spec: {ipFamilyPolicy: Other, clusterIP: "2001:db8::1", ports: [{port: 80}]}}
   - [POST /api/v1/~/events, {metadata: {name: timed}, involvedObject: {namespace: default}}]
   - [STRATEGIC /api/v1/~/events/timed?dryRun=All, {eventTime: "2001-02-03", metadata: {creationTimestamp: "2001-02-03"}}]
 volumes:
@@ -419,6 +427,41 @@ volumes:
     - {metadata: {name: a}, template: {spec: {containers: [{name: a, image: a}], volumes: [{name: a, iscsi: *iscsi}, {name: ab, iscsi: *iscsi}]}}}
   - - TABLE-POST /api/v1/~/persistentvolumeclaims?dryRun=All
     - {metadata: {name: a}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}, volumeAttributesClassName: ''}}
+generated-names:
+  - - POST /apis/networking.k8s.io/v1/ipaddresses?dryRun=All
+    - {metadata: {generateName: 192.0.2.1}, spec: {parentRef: {resource: services, name: a}}}
+short-versions:
+  - - POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions?dryRun=All
+    - metadata: {name: things.b.example}
+      spec:
+        <<: *definition
+        versions:
+          - <<: *version
+            schema:
+              openAPIV3Schema:
+                type: object
+                properties:
+                  a: &semver {type: object, properties: {v: {type: string, maxLength: 20}}, default: {v: 1-rc},
+                              x-kubernetes-validations: [{rule: 'isSemver(self.v, true)'}]}
+                  b: {<<: *semver, default: {v: v1.2+build}}
+                  c: {<<: *semver, default: {v: v01.2}}
+                  d: {<<: *semver, default: {v: 1.2.03-rc}}
+applied-duplicates:
+  - - POST /api/v1/~/configmaps
+    - {metadata: {name: duplicates, finalizers: [a.io/a, a.io/b, a.io/b, a.io/d]}}
+  - - APPLY /api/v1/~/configmaps/duplicates?fieldManager=one&force=true&dryRun=All
+    - {apiVersion: v1, kind: ConfigMap, metadata: {name: duplicates, finalizers: [a.io/b, a.io/c]}}
+    - {apiVersion: v1, kind: ConfigMap, metadata: {name: duplicates, finalizers: [a.io/b, a.io/c, a.io/e]}}
+    - {apiVersion: v1, kind: ConfigMap, metadata: {name: duplicates, finalizers: [a.io/a, a.io/c]}}
+    - {apiVersion: v1, kind: ConfigMap, metadata: {name: duplicates, finalizers: [a.io/d, a.io/c, a.io/b]}}
+untyped-defaults:
+  - - POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions?dryRun=All
+    - metadata: {name: things.b.example}
+      spec:
+        <<: *definition
+        versions:
+          - <<: *version
+            schema: {openAPIV3Schema: {type: object, properties: {a: {x-kubernetes-preserve-unknown-fields: true, default: 1, x-kubernetes-validations: [{rule: 'true'}]}}}}
 embedded-resources:
   - - POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions
     - metadata: {name: as.embedded.example}
@@ -568,3 +611,6 @@ upstream-bugs:
        versions: [{name: v1, served: true, storage: true, selectableFields: [{jsonPath: .a}], schema: {}}]}}
     - {metadata: {name: as.b.example}, spec: {group: b.example, scope: Cluster, names: {plural: as, kind: A},
        versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {a: {type: object, default: [1], format: date}}}}}]}}
+    - {metadata: {name: as.b.example}, spec: {group: b.example, scope: Cluster, names: {plural: as, kind: A},
+       versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {
+         a: {x-kubernetes-preserve-unknown-fields: true, default: {}, format: colour}}}}}]}}
