@@ -412,6 +412,7 @@ dependent-errors:
     - {spec: {rules: [{http: {paths: [{path: /, backend: {service: {name: a, port: {number: -1}}}}]}}]}}
   - - POST /api/v1/~/services?dryRun=All
     - {metadata: {name: a}, spec: {ipFamilyPolicy: Other, clusterIP: "2001:db8::1", ports: [{port: 80}]}}
+  - [POST /apis/certificates.k8s.io/v1/certificatesigningrequests?dryRun=All, {metadata: {name: a%, generateName: a%}}]
   - [POST /api/v1/~/events, {metadata: {name: timed}, involvedObject: {namespace: default}}]
   - [STRATEGIC /api/v1/~/events/timed?dryRun=All, {eventTime: "2001-02-03", metadata: {creationTimestamp: "2001-02-03"}}]
 volumes:
