@@ -33,6 +33,11 @@ differences:
     keelson: '"(strategy|preferredHolder|dataSourceRef) was dropped: the \w+ feature is disabled"$'
   - {reason: wording, why: 'Both refuse the request. Keelson checks a new claim for admin access only if it is otherwise valid.',
      case: ^ResourceClaim, at: ^error$, upstream: 'adminAccess: Forbidden: admin access to devices requires'}
+  - {reason: wording, why: 'Both refuse a dnsConfig without name servers. Keelson checks the rest too, because an update may excuse that error.',
+     case: '(?s)/dnsConfig/nameservers=(null|\[\])|^listed/dependent-errors', at: ^error$, upstream: ^$, keelson: '^\w+: \S*spec\.dnsConfig\.(options|searches)'}
+  - {reason: wording, why: 'Both refuse the signing request. Upstream checks its name only if it is otherwise valid.',
+     case: '(?s)^CertificateSigningRequest.*=.* /\S+=|^listed/dependent-errors', body: '(?s)"(name|generateName)":"(\.\.?"|[^"]*[%/])', at: ^error$,
+     upstream: ^$, keelson: '(?s)^\w+: metadata\.(name|generateName): .*: may not (contain|be) '}
   - {reason: wording, why: 'Both refuse repeated ports. Upstream has given them one node port, and reports that as repeated too.',
      case: '^Service.* Create.*/spec/ports=\[', at: ^error$, upstream: 'spec\.ports\[\d+\]\.nodePort: Duplicate value: \*$'}
   - {reason: wording, why: 'Both refuse the addresses. Upstream adds the error of its dual-stack check.',

@@ -91,15 +91,11 @@ impl Kind for CertificateSigningRequest {
     }
 
     fn validate(&self, new: &Value, old: Option<&Value>) -> FieldErrors {
+        let mut e = strategy::metadata_errors(self, new, old, metadata::path_segment_name);
         if old.is_none() {
-            // Upstream checks the name of a new request only if the rest is valid.
-            let mut e = strategy::metadata_errors(self, new, old, |_| Vec::new());
             request(&mut e, &Cursor::root(new).child("spec"));
-            if !e.is_empty() {
-                return e;
-            }
         }
-        strategy::metadata_errors(self, new, old, metadata::path_segment_name)
+        e
     }
 
     fn subresource(&self, name: &str) -> Option<&dyn Subresource> {

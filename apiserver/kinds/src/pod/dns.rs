@@ -31,7 +31,6 @@ pub fn config(e: &mut FieldErrors, spec: &Cursor) {
                 servers.path(),
                 "must provide at least one DNS nameserver when `dnsPolicy` is None",
             );
-            return;
         }
     }
     if servers.len() > NAMESERVERS_MAX {
